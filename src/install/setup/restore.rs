@@ -36,13 +36,9 @@ pub(super) fn next_step(
 ) -> Option<String> {
     let step = match (&voters.waiting, &voters.rescue) {
         // Several configured voters bootstrap by themselves, once all of them are running. If a single
-        // one has not done so yet, it awaits `voters init`. Any other node that has reached nobody may
-        // merely be cut off from a healthy cluster.
-        (Some(reason), _)
-            if is_restored
-                && let [founder] = voters.voters.as_slice()
-                && (has_peers || founder.node_id == voters.node_id) =>
-        {
+        // one has not done so yet, it awaits `voters init`. A node that has reached nobody may merely be
+        // cut off from a healthy cluster, or not have been found by it yet.
+        (Some(reason), _) if is_restored && has_peers && voters.voters.len() == 1 => {
             format!("There is no leader, because {reason}")
         }
         (None, Some(rescue)) if has_lost_its_data(voters) => {
@@ -116,11 +112,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_founder_stops_waiting_without_a_peer() {
-        let mut voters = VotersResponse { waiting: Some("REASON".to_owned()), ..voters("alive") };
-        assert!(next_step(&voters, true, false).is_some());
-
-        voters.node_id = "b".to_owned();
+    fn founder_without_a_peer_keeps_waiting() {
+        let voters = VotersResponse { waiting: Some("REASON".to_owned()), ..voters("alive") };
+        assert_eq!(voters.voters[0].node_id, voters.node_id);
         assert_eq!(next_step(&voters, true, false), None);
         assert!(next_step(&voters, true, true).is_some());
     }
