@@ -60,8 +60,9 @@ struct ClusterState {
 struct Waiter<'a> {
     layout: &'a Layout,
     plan: &'a Plan,
-    options: &'a SetupOptions,
     has_joined: bool,
+    /// Whether the leader may disagree with the local file about which nodes are standbys.
+    asks_leader: bool,
     /// The time of the first step.
     started: SystemTime,
 }
@@ -80,7 +81,12 @@ pub(super) fn settle(
 ) -> Result<String, Failure> {
     let _progress = Progress::start("waiting for the cluster".to_owned());
     let Plan { name, replaces, .. } = *plan;
-    let waiter = Waiter { layout, plan, options, has_joined, started };
+    let has_voter_count =
+        config::load(&layout.config).is_ok_and(|loaded| loaded.config.election.voter_count > 0);
+    // The leader learns that a former worker has become a standby only when it next probes that node.
+    // Until then it would deny a promotion that is about to follow.
+    let is_certain = options.non_voting == Some(false) || (has_joined && has_voter_count);
+    let waiter = Waiter { layout, plan, has_joined, asks_leader: !is_certain, started };
 
     let mut text = String::new();
     if let Some(old) = replaces {
@@ -99,8 +105,6 @@ pub(super) fn settle(
             && replaces.is_none_or(|old| !cluster.voters.contains(&old))
     })?;
     text += &describe(&cluster, name, has_joined && replaces.is_none());
-    let has_voter_count =
-        config::load(&layout.config).is_ok_and(|loaded| loaded.config.election.voter_count > 0);
     let program = format!("{}{}", layout.sudo_prefix(), layout.command());
     text += &describe_standby(&cluster, name, has_voter_count, &program);
 
@@ -131,14 +135,11 @@ impl Waiter<'_> {
         is_done: impl Fn(&ClusterState, Duration) -> bool,
     ) -> Result<ClusterState, Failure> {
         let layout = self.layout;
-        // The leader learns that a worker has become a standby only when it next probes that node.
-        let asks_leader = self.options.non_voting != Some(false);
-
         let start = Instant::now();
         let mut next_check = CHECK_INTERVAL;
         loop {
             let waited = start.elapsed();
-            match fetch_state(layout, asks_leader) {
+            match fetch_state(layout, self.asks_leader) {
                 Ok(cluster) if is_done(&cluster, waited) || waited >= SETTLE_TIMEOUT => {
                     return Ok(cluster);
                 }

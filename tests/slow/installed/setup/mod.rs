@@ -17,6 +17,7 @@ mod machine;
 mod mounts;
 mod own_file;
 mod rebuild;
+mod returns;
 mod workers;
 
 use core::time::Duration;
