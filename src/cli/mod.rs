@@ -245,9 +245,10 @@ fn exit_with(result: Result<Exit, Failure>) -> Exit {
         Ok(exit) => exit,
         Err(failure) => {
             let message = format!("{ERROR_PREFIX}{failure}");
-            // Wrap only for a terminal, because scripts expect one line per error.
-            let message =
-                if io::stderr().is_terminal() { text::wrap(&message, 0) } else { message };
+            // Wrap only for a terminal, because scripts expect one line per error. A message with
+            // several lines has its own layout, and may set commands apart without backticks.
+            let should_wrap = io::stderr().is_terminal() && !message.contains('\n');
+            let message = if should_wrap { text::wrap(&message, 0) } else { message };
             write_before_exit(&format!("{message}\n"));
             failure.exit
         }

@@ -89,7 +89,7 @@ fn check_permissions(path: &Path, own_uid: u32) -> Result<(), Untrusted> {
         if metadata.mode() & 0o002 != 0 {
             return Err(Untrusted {
                 cause: format!("{path} is world-writable"),
-                remedy: format!("chmod o-w {path}"),
+                remedy: format!("run `chmod o-w {path}`"),
             });
         }
 
@@ -97,7 +97,7 @@ fn check_permissions(path: &Path, own_uid: u32) -> Result<(), Untrusted> {
         if !is_private(group, &[0, own_uid, metadata.uid()], &users, &groups) {
             return Err(Untrusted {
                 cause: format!("{path} is writable by group {group}"),
-                remedy: format!("chmod g-w {path}"),
+                remedy: format!("run `chmod g-w {path}`"),
             });
         }
     }
@@ -177,7 +177,10 @@ mod tests {
             let fixture = Fixture::new(modes, HOOKS);
             let error = fixture.check().unwrap_err();
             let subpath = fixture.0.path().join(subpath);
-            assert!(error.ends_with(&format!("; chmod o-w {}", subpath.display())), "{error}");
+            assert!(
+                error.ends_with(&format!("; run `chmod o-w {}`", subpath.display())),
+                "{error}"
+            );
             assert_eq!(Fixture::new(modes, "voters: [a]\n").check(), Ok(()), "there are no hooks");
         }
     }

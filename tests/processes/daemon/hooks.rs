@@ -204,7 +204,7 @@ fn hooks_in_untrusted_config_are_refused() {
     };
     let mode = |mode| std::os::unix::fs::PermissionsExt::from_mode(mode);
     std::fs::set_permissions(&config, mode(0o666)).expect("set permissions");
-    assert_refused(&mut cluster, "; chmod o-w /");
+    assert_refused(&mut cluster, "; run `chmod o-w /");
     std::fs::set_permissions(&config, mode(0o644)).expect("set permissions");
     // A file found in the working directory may belong to another user. Passing it with `--config`
     // declares it trusted.

@@ -21,7 +21,7 @@ words=('' ' ' 'two words' % %i %% '$' '$$' '$HOME' '${HOME}' 'a$HOME' '"' "'" '`
 
 fn binaries() -> TempDir {
     needs_root();
-    needs(&["curl", "jq", "nsenter", "setpriv", "systemd-analyze", "unshare"]);
+    needs(&["curl", "jq", "nsenter", "script", "setpriv", "systemd-analyze", "unshare"]);
     let directory = tempfile::tempdir().unwrap();
     fs::copy(env!("CARGO_BIN_EXE_ringrift-p2p"), directory.path().join("ringrift-p2p")).unwrap();
     directory
@@ -90,14 +90,14 @@ fn install_changes_only_its_own_units() {
     let drop_ins = || a.run(&format!("find {UNITS} -name 00-install.conf"));
     assert_eq!(drop_ins(), "");
 
-    // A failure is reported with its cause, and the printed command removes the unit.
-    let (succeeded, output) =
-        a.try_run("ringrift-p2p lock bad --install -- sh -c 'echo no database; exit 3'");
+    // A failure is reported with its cause, and the command that a terminal shows removes the unit.
+    let failing = "ringrift-p2p lock bad --install -- sh -c 'echo no database; exit 3'";
+    let (succeeded, output) = a.try_run(&format!(r#"script -qec "{failing}" /dev/null"#));
     assert!(
         !succeeded && output.contains("did not start") && output.contains("no database"),
         "{output}"
     );
-    a.run(output.split_once("Remove:").expect(&output).1);
+    a.run(output.lines().find_map(|line| line.strip_prefix("Remove:")).expect(&output));
     assert_eq!(a.run(&format!("find {UNITS} -name '*@bad*'")), "");
 
     let property = |name| a.run(&format!("systemctl show -P {name} ringrift-lock@app"));
