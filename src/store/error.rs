@@ -59,8 +59,8 @@ pub enum StoreError {
     WrongNode { path: PathBuf, node: NodeId },
     /// A later release wrote the vote store.
     #[error(
-        "the vote store {} was written by a later release (format {version}). Upgrade this node, \
-         or {DISCARD_ADVICE}",
+        "the vote store {} was written by a later release (format {version}). Upgrade this node \
+         to that release",
         path.display()
     )]
     NewerFormat { path: PathBuf, version: u32 },

@@ -50,6 +50,7 @@ fn newer_store_is_refused_and_left_unchanged() {
     let before = fs::read(&votes).unwrap();
     let log = assert_startup_fails(&mut cluster, 0);
     assert!(log.contains("a later release (format 3). Upgrade this node"), "{log}");
+    assert!(!log.contains("discard"), "{log}");
     assert_eq!(fs::read(&votes).unwrap(), before);
 }
 
