@@ -99,9 +99,10 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
     systemctl(&["enable", &unit.name])?;
     sync_paths(&[unit.drop_in.clone(), ENABLED_UNITS.into()])?;
 
+    let instructions = instructions(&unit, &drop_in);
     let outcome = if must_restart {
         let was_active = unit_property(&unit.name, "ActiveState") == "active";
-        restart(&unit)?;
+        restart(&unit, &instructions)?;
         if was_active { "has restarted" } else { "has started" }
     } else if !has_changed {
         "is already up to date"
@@ -112,7 +113,7 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
     };
 
     let status = sanitize(&unit_property(&unit.name, "StatusText"));
-    print(&format!("{} {outcome}.\nStatus: {status}\n\n{}\n", unit.name, instructions(&unit)))?;
+    print(&format!("{} {outcome}.\nStatus: {status}\n\n{instructions}\n", unit.name))?;
     if let Err(failure) = node.read::<StatusResponse>("/status") {
         eprintln!("warning: the unit cannot acquire the lock until its node responds: {failure}");
     }
@@ -242,16 +243,15 @@ fn is_running(unit: &LockUnit, command_line: &[OsString]) -> bool {
 }
 
 /// Starts or restarts the unit, and waits until it has kept running for a while.
-fn restart(unit: &LockUnit) -> Result<(), Failure> {
+fn restart(unit: &LockUnit, instructions: &str) -> Result<(), Failure> {
     let started = SystemTime::now();
     let result = command(&["systemctl", "restart", &unit.name], "").and_then(|()| settle(unit));
     result.map_err(|error| {
         Failure::unavailable(format!(
             "{} is installed, but did not start: {}\nsystemd keeps retrying. To correct the \
-             options, run this command again.\n\n{}",
+             options, run this command again.\n\n{instructions}",
             unit.name,
             failure_since(&unit.name, started).unwrap_or_else(|| error.to_string()),
-            instructions(unit)
         ))
     })
 }
@@ -280,10 +280,17 @@ fn settle(unit: &LockUnit) -> io::Result<()> {
     Ok(())
 }
 
-fn instructions(unit: &LockUnit) -> String {
+fn instructions(unit: &LockUnit, drop_in: &DropIn) -> String {
+    // Any symbolic link in it has been resolved, so the unit does not follow a link such as `current`.
+    let directory = match &drop_in.directory {
+        Some(directory) => format!("Directory:     {}\n", directory.path.display()),
+        None => String::new(),
+    };
+
     let name = &unit.name;
     format!(
-        "All machines:  ringrift-p2p locks\n\
+        "{directory}\
+         All machines:  ringrift-p2p locks\n\
          Log:           sudo journalctl -u {name}\n\
          Remove:        sudo systemctl disable --now {name} && sudo systemctl revert {name}"
     )

@@ -48,6 +48,10 @@ fn command_gets_its_arguments_directory_and_path_unchanged() {
         assert!(a.run(&install).contains("already up to date"));
     }
     assert_eq!(a.run("find /etc/systemd/system/ringrift-lock@app.* -type f -perm /022"), "");
+
+    a.run("mkdir /srv/v1; ln -s v1 /srv/current");
+    let output = a.run("cd /srv/current; ringrift-p2p lock app --install -- sleep 600");
+    assert!(output.contains("Directory:     /srv/v1\n"), "{output}");
 }
 
 #[test(part = "systemd")]
