@@ -18,6 +18,7 @@ use crate::config::{Address, Config};
 use crate::node_client::{NodeUrl, get_with_timeout, parse};
 use crate::state::DEMO_VARIABLE;
 use crate::system::systemd::ENV_VARS;
+use crate::work::DEMO_WRAPPER;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -73,8 +74,7 @@ impl Launcher {
             .process_group(0);
 
         if !self.work.is_empty() {
-            // The node logs to standard error, so the shell moves the command's errors to the pipe.
-            command.args(["--", "/bin/sh", "-c", r#"exec "$@" 2>&1"#, "sh"]).args(&self.work);
+            command.arg("--").args(DEMO_WRAPPER).args(&self.work);
             command.stdout(Stdio::piped());
             // Python would hold back its output, because a pipe is not a terminal.
             command.env("PYTHONUNBUFFERED", "1");

@@ -60,6 +60,10 @@ pub use runner::{Gain, RunnerCommand, RunnerHandle, RunnerReport};
 /// node.
 const KILL_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// The demo puts this before its command. The node logs to standard error, so the shell moves the
+/// command's errors to standard output, which the demo displays.
+pub const DEMO_WRAPPER: [&str; 4] = ["/bin/sh", "-c", r#"exec "$@" 2>&1"#, "demo"];
+
 /// When to restart a command that has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum RestartPolicy {
@@ -77,6 +81,16 @@ pub struct WorkCommand {
     /// The program and its arguments.
     pub argv: Vec<String>,
     pub restart: RestartPolicy,
+}
+
+impl WorkCommand {
+    /// Returns the program and its arguments as the user has given them.
+    fn user_argv(&self) -> &[String] {
+        match self.argv.split_at_checked(DEMO_WRAPPER.len()) {
+            Some((wrapper, argv)) if wrapper == DEMO_WRAPPER => argv,
+            _ => &self.argv,
+        }
+    }
 }
 
 /// The hooks, command and virtual IP of a node.
@@ -278,7 +292,7 @@ impl Work {
             Stage::Stopping { term, .. } => (Some(term), false, true),
         };
 
-        let argv = self.config.command.as_ref().map(|command| &command.argv);
+        let argv = self.config.command.as_ref().map(WorkCommand::user_argv);
         WorkStatus {
             configured: self.config.has_work(),
             command: argv.and_then(|argv| argv.first().cloned()),

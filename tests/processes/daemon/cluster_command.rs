@@ -84,6 +84,10 @@ fn command_moves_with_the_leader_and_ends_with_the_demo() {
     };
 
     let first = wait_for("the command to start", latest_runner);
+    wait_for("`status` to name the user's program", || {
+        let output = program(&demo.net).arg("status").output().expect("spawn the command");
+        String::from_utf8_lossy(&output.stdout).contains("`sh -c exec 9>running;").then_some(())
+    });
     rustix::process::kill_process(pid_of(&demo.net, &first), Signal::KILL)
         .expect("signal the process");
     wait_for("the command to move", || latest_runner().filter(|name| *name != first));
