@@ -7,18 +7,15 @@
 
 use hyper::StatusCode;
 use ringrift_client::api::{
-    ByName, ElectionStatusResponse, ExtendedMemberInfo, ExtendedMembersResponse, GossipKeys,
-    PreemptionInfo, RankedVoter, Reasons, StatusResponse, VoterReachability,
+    ByName, ElectionStatusResponse, ExtendedMembersResponse, GossipKeys, PreemptionInfo,
+    RankedVoter, Reasons, StatusResponse, VoterReachability,
 };
 use serde::Serialize;
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
 
 use super::orchestrator;
 use crate::config::PlaintextPolicy;
 use crate::http::response::HttpResponse;
-use crate::state::history::Timeline;
-use crate::state::member_version::MemberVersion;
 
 /// Serializes a body that redeclares fields of a struct that it flattens. The later value replaces
 /// the earlier one and keeps its position, whereas serializing straight to text would repeat the
@@ -91,8 +88,6 @@ struct LegacyElectionStatus<'a> {
     priority: Vec<LegacyRankedVoter<'a>>,
     why: LegacyReasons<'a>,
     takeover: Option<&'a PreemptionInfo>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    timeline: Option<&'a Timeline>,
 }
 
 #[derive(Serialize)]
@@ -114,40 +109,13 @@ pub(crate) fn gossip_keys(current: &GossipKeys) -> HttpResponse {
     HttpResponse::json(StatusCode::OK, &LegacyGossipKeys::new(current))
 }
 
-/// Returns the response to `GET /members`.
-pub(crate) fn members(current: &ExtendedMembersResponse) -> HttpResponse {
-    let body = LegacyMembers { current, voters_hear: &current.voter_reachability };
-    HttpResponse::json(StatusCode::OK, &body)
+/// Returns the body of `GET /members`.
+pub(crate) fn members(current: &ExtendedMembersResponse) -> impl Serialize {
+    LegacyMembers { current, voters_hear: &current.voter_reachability }
 }
 
-/// Returns the response to `GET /members?versions=true`.
-pub(crate) fn members_with_versions(
-    current: &ExtendedMembersResponse,
-    versions: &BTreeMap<String, MemberVersion>,
-) -> HttpResponse {
-    let mut body = merge(&LegacyMembers { current, voters_hear: &current.voter_reachability });
-    let mut entries = Vec::new();
-    for member in &current.members {
-        entries.push(VersionedMember { member, version: versions.get(&member.base.node_id) });
-    }
-    body["members"] = merge(&entries);
-    HttpResponse::json(StatusCode::OK, &body)
-}
-
-/// A member with its version, which the released type cannot gain.
-#[derive(Serialize)]
-struct VersionedMember<'a> {
-    #[serde(flatten)]
-    member: &'a ExtendedMemberInfo,
-    #[serde(flatten)]
-    version: Option<&'a MemberVersion>,
-}
-
-/// Returns the response to `GET /election/status`.
-pub(crate) fn election_status(
-    current: &ElectionStatusResponse,
-    timeline: Option<&Timeline>,
-) -> HttpResponse {
+/// Returns the body of `GET /election/status`.
+pub(crate) fn election_status(current: &ElectionStatusResponse) -> Value {
     let priority = current
         .priority
         .iter()
@@ -159,9 +127,8 @@ pub(crate) fn election_status(
         priority: priority.collect(),
         why: LegacyReasons { current: &current.why, no_takeover },
         takeover: current.preemption.as_ref(),
-        timeline,
     };
-    HttpResponse::json(StatusCode::OK, &merge(&body))
+    merge(&body)
 }
 
 #[cfg(test)]
@@ -199,7 +166,7 @@ mod tests {
         let (leader, info) = (fixtures::leader(), info());
         let mut current = election::response(&context(&leader, &info));
         current.priority[0].ineligible = Some("drained".to_owned());
-        let body = parse(&election_status(&current, None));
+        let body = election_status(&current);
         assert_eq!(body["priority"][0]["drained"], true);
         assert_eq!(body["priority"][1]["drained"], false);
         assert_eq!(body["why"]["no_takeover"], current.why.no_preemption.unwrap());

@@ -38,7 +38,10 @@ impl Server {
             "cluster" => self.cluster_timeline().await,
             _ => return HttpResponse::bad_request("`timeline` must be `cluster` or `local`"),
         };
-        fields::election_status(&self.with_context(election::response), Some(&timeline))
+
+        let mut body = fields::election_status(&self.with_context(election::response));
+        body["timeline"] = fields::merge(&timeline);
+        HttpResponse::json(StatusCode::OK, &body)
     }
 
     async fn cluster_timeline(&self) -> Timeline {

@@ -138,7 +138,10 @@ const ROUTES: [(&str, Access, Route); 36] = [
     (
         "/election/status",
         Read,
-        expensive(|request| fields::election_status(&election::response(request.context), None)),
+        expensive(|request| {
+            let body = fields::election_status(&election::response(request.context));
+            HttpResponse::json(StatusCode::OK, &body)
+        }),
     ),
     ("/members", Read, expensive(members_page)),
     ("/voters", Read, expensive(|request| json(&voters::response(request.context)))),
@@ -352,7 +355,10 @@ fn status_page(request: &PageRequest<'_>) -> HttpResponse {
 
 fn members_page(request: &PageRequest<'_>) -> HttpResponse {
     match request.member_filter() {
-        Ok(filter) => fields::members(&members::response(request.context, &filter)),
+        Ok(filter) => {
+            let list = members::response(request.context, &filter);
+            HttpResponse::json(StatusCode::OK, &fields::members(&list))
+        }
         Err(error) => HttpResponse::bad_request(error),
     }
 }

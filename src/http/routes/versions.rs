@@ -3,9 +3,9 @@
 //! Gossip does not carry a node's version, but every release reports it in `/status`.
 
 use hyper::{StatusCode, Uri};
-use ringrift_client::api::MemberInfo;
+use ringrift_client::api::{ExtendedMemberInfo, ExtendedMembersResponse, MemberInfo};
 use ringrift_wire::NodeId;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -72,13 +72,15 @@ impl Server {
         let list = self.with_context(|context| members::response(context, &filter));
         match parameter {
             "true" | "1" => {}
-            "false" | "0" => return Ok(fields::members(&list)),
+            "false" | "0" => {
+                return Ok(HttpResponse::json(StatusCode::OK, &fields::members(&list)));
+            }
             _ => return Err(HttpResponse::bad_request("`versions` must be true or false")),
         }
 
         let members: Vec<_> = list.members.iter().map(|member| &member.base).collect();
         let versions = self.fetch_versions(&members).await;
-        Ok(fields::members_with_versions(&list, &versions))
+        Ok(response(&list, &versions))
     }
 
     async fn fetch_versions(&self, members: &[&MemberInfo]) -> BTreeMap<String, MemberVersion> {
@@ -106,6 +108,29 @@ impl Server {
         }
         versions
     }
+}
+
+/// A member with its version, which the released type cannot gain.
+#[derive(Serialize)]
+struct VersionedMember<'a> {
+    #[serde(flatten)]
+    member: &'a ExtendedMemberInfo,
+    #[serde(flatten)]
+    version: Option<&'a MemberVersion>,
+}
+
+fn response(
+    list: &ExtendedMembersResponse,
+    versions: &BTreeMap<String, MemberVersion>,
+) -> HttpResponse {
+    let mut entries = Vec::new();
+    for member in &list.members {
+        entries.push(VersionedMember { member, version: versions.get(&member.base.node_id) });
+    }
+
+    let mut body = fields::merge(&fields::members(list));
+    body["members"] = fields::merge(&entries);
+    HttpResponse::json(StatusCode::OK, &body)
 }
 
 /// The fields of `/status` that identify a node and its release.
