@@ -424,7 +424,11 @@ fn probes_are_routed_to_accept_thread() {
 fn slow_body_is_evictable() {
     let server = start(Limits { connections: 1, ..unlimited() });
     let mut slow = Client::new(&server);
-    slow.send("POST /election/trigger HTTP/1.1\r\nhost: localhost\r\ncontent-length: 9\r\n\r\n{");
+    slow.send("POST /election/trigger HTTP/1.1\r\nhost: localhost\r\ncontent-length: 9\r\n");
+    // The connection is busy while its head is handled. This response shows that the body is awaited.
+    assert!(slow.send("expect: 100-continue\r\n\r\n").head().starts_with("HTTP/1.1 100 "));
+    slow.send("{");
+
     assert!(Client::new(&server).get("/health").0.starts_with("HTTP/1.1 200 "));
     assert_eq!(slow.read_until_closed(), b"");
 }
