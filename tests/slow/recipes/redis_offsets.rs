@@ -121,7 +121,7 @@ fn different_data_sets_are_not_erased_without_a_decision() {
 
 /// While the script is being reinstalled, the replicas must still be able to tell which is ahead.
 /// Otherwise they would wait for the lost primary.
-#[test]
+#[test(part = "old-releases")]
 fn replicas_with_different_scripts_resume_with_the_newer_copy() {
     let old_script = released_binary("1.2.0-redis.sh");
     for is_old_ahead in [true, false] {

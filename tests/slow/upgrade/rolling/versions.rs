@@ -44,7 +44,7 @@ fn versions_are_listed_beside_the_previous_release() {
     assert_lists_versions(&mixed_cluster(PREVIOUS_RELEASE, true), PREVIOUS_RELEASE);
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn node_of_1_2_0_cannot_list_versions() {
     let cluster = mixed_cluster("1.2.0", false);
     let output = cluster.cli(0, &["members", "--versions"]).output().unwrap();
@@ -54,8 +54,10 @@ fn node_of_1_2_0_cannot_list_versions() {
 
 #[test(part = "old-releases")]
 fn versions_are_listed_beside_every_release() {
-    let releases =
-        ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "1.0.0", "1.1.0"];
+    let releases = [
+        "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "1.0.0", "1.1.0",
+        "1.2.0",
+    ];
     for is_encrypted in [false, true] {
         assert_lists_versions(&mixed_cluster("8902267", is_encrypted), "0.1.0");
         for release in releases {
