@@ -162,7 +162,7 @@ impl<'a> Driver<'a> {
         for (number, is_broadcast) in core::mem::take(&mut inbox.relayed) {
             let Ok(signal) = Signal::try_from(number) else { continue };
             // Some programs, such as timeout(1), move to a process group of their own.
-            let is_in_group = self.command.is_some_and(|pid| self.is_in_group(pid));
+            let is_in_group = self.command.is_some_and(|pid| getpgid(Some(pid)) == Ok(self.group));
             self.handle(Event::Signal { signal, is_broadcast, is_in_group });
         }
 
@@ -184,7 +184,6 @@ impl<'a> Driver<'a> {
                 }
                 Action::Terminate => self.terminate(),
                 Action::ResetTerminated => self.terminated.clear(),
-                Action::MarkGroupTerminated => self.mark_group_terminated(),
                 Action::Kill => tree::signal(&processes(), rustix::process::Signal::KILL),
                 Action::ReportKill(time_allowed) => self.warnings.print(format!(
                     "the command of {name} did not exit within {} of SIGTERM; killed {}",
@@ -211,18 +210,6 @@ impl<'a> Driver<'a> {
                     ));
                     self.result = Some((ending, true));
                 }
-            }
-        }
-    }
-
-    fn is_in_group(&self, pid: nix::unistd::Pid) -> bool {
-        getpgid(Some(pid)) == Ok(self.group)
-    }
-
-    fn mark_group_terminated(&mut self) {
-        for pid in processes() {
-            if self.is_in_group(nix::unistd::Pid::from_raw(pid.as_raw_pid())) {
-                self.terminated.insert(pid);
             }
         }
     }

@@ -64,8 +64,6 @@ pub(super) enum Action {
     Terminate,
     /// Forget which processes have had SIGTERM.
     ResetTerminated,
-    /// Note that the processes in the job's process group have had SIGTERM from elsewhere.
-    MarkGroupTerminated,
     /// Send SIGKILL to every process.
     Kill,
     /// Warn that the command has been killed, this long after it was told to stop.
@@ -168,7 +166,7 @@ pub(super) struct Supervision {
     /// When `lock` received SIGTERM. Other signals do not always mean that the command should stop:
     /// many servers reload on SIGHUP.
     sigterm_received_at: Option<Duration>,
-    /// When the watchdog asked the command to stop, unless a renewal has saved it since.
+    /// When the command first got SIGTERM, unless a renewal has saved it since.
     stop_requested_at: Option<Duration>,
     actions: Vec<Action>,
 }
@@ -314,19 +312,34 @@ impl Supervision {
     /// A wrapper such as `sh -c` dies of SIGTERM at once, while the program behind it saves its state.
     /// If the signal was broadcast, that exit is usually seen before the signal.
     fn on_sigterm(&mut self, now: Duration, is_broadcast: bool) {
-        if is_broadcast {
-            self.actions.push(Action::MarkGroupTerminated);
-        }
-
         // A script that repeats the signal until `lock` exits must not postpone the kill indefinitely.
         if self.exit.is_some() && self.sigterm_received_at.is_some() {
             return;
         }
         self.sigterm_received_at = Some(now);
+        self.stop_requested_at.get_or_insert(now);
 
-        if let Stage::Stopping { cause: Cause::Exited, kill_at } = &mut self.stage {
-            *kill_at = (now + self.stop_grace).max(*kill_at);
+        match self.stage {
+            Stage::Lingering { until } if is_broadcast => self.linger(until),
+            Stage::Stopping { cause: Cause::Exited, ref mut kill_at } => {
+                *kill_at = (now + self.stop_grace).max(*kill_at);
+            }
+            _ => {}
         }
+    }
+
+    /// Leaves the remaining processes alone, at least until `earliest_end`.
+    ///
+    /// After a broadcast SIGTERM, they are probably saving their state already. A second one would abort
+    /// many programs, and the commands in a script's trap, so it comes only one grace period before the kill.
+    fn linger(&mut self, earliest_end: Duration) {
+        let end = self.earliest_kill().saturating_sub(self.grant.grace);
+        self.stage = Stage::Lingering { until: end.max(earliest_end) };
+    }
+
+    /// Returns the time before which the exit of the first process must not lead to SIGKILL.
+    fn earliest_kill(&self) -> Duration {
+        self.sigterm_received_at.map_or(Duration::ZERO, |received_at| received_at + self.stop_grace)
     }
 
     fn on_orphaned(&mut self, now: Duration, has_protected: bool) {
@@ -350,7 +363,7 @@ impl Supervision {
         match self.stage {
             // Leftover processes, such as a log compressor, get the grace period to finish.
             Stage::Running if cause == Cause::Exited && !self.has_forwarded_termination => {
-                self.stage = Stage::Lingering { until: now + self.grant.grace };
+                self.linger(now + self.grant.grace);
             }
             Stage::Running | Stage::Expiring { .. } => self.stage = Stage::Lingering { until: now },
             // The command may have started processes since its SIGTERM.
@@ -398,11 +411,8 @@ impl Supervision {
                 self.request_stop(now);
             }
             Stage::Lingering { until } if is_expiring || now >= until => {
-                let mut kill_at = until.max(now) + self.grant.grace;
-                if let Some(received_at) = self.sigterm_received_at {
-                    kill_at = kill_at.max(received_at + self.stop_grace);
-                }
-                self.stop(now, Cause::Exited, kill_at);
+                let kill_at = until.max(now) + self.grant.grace;
+                self.stop(now, Cause::Exited, kill_at.max(self.earliest_kill()));
             }
             _ => {}
         }
@@ -429,20 +439,12 @@ impl Supervision {
         self.actions.push(Action::Terminate);
     }
 
-    /// Returns how long the command has from its SIGTERM to its SIGKILL.
-    fn time_allowed(&self) -> Duration {
-        let requests = [self.sigterm_received_at, self.stop_requested_at];
-        match requests.into_iter().flatten().min() {
-            Some(first) => self.kill_at().saturating_sub(first),
-            None => Duration::ZERO,
-        }
-    }
-
     fn begin_killing(&mut self, now: Duration) {
         // A command that gets no time at all has lost its lock, which `lock` reports as an error.
-        let time_allowed = self.time_allowed();
-        if !time_allowed.is_zero() {
-            self.actions.push(Action::ReportKill(time_allowed));
+        if let Some(requested_at) = self.stop_requested_at
+            && requested_at < self.kill_at()
+        {
+            self.actions.push(Action::ReportKill(self.kill_at() - requested_at));
         }
 
         let cause = self.cause().unwrap_or(Cause::Exited);

@@ -3,8 +3,8 @@ use ringrift_proto::rng::Rng;
 use serde_json::json;
 
 use super::Action::{
-    Abandon, Forward, Kill, MarkGroupTerminated, Release, ReportKill, ReportStuck, ReportSurvivors,
-    ResetTerminated, Terminate,
+    Abandon, Forward, Kill, Release, ReportKill, ReportStuck, ReportSurvivors, ResetTerminated,
+    Terminate,
 };
 use super::*;
 
@@ -160,9 +160,10 @@ fn sigterm_gives_other_processes_the_time_of_a_move() {
 fn sigterm_counts_even_if_the_exit_is_seen_first() {
     let steps: &[(_, _, &[_])] = &[
         (990, Event::Exited(143), &[]),
-        (1_000, signal(Signal::SIGTERM, true), &[MarkGroupTerminated]),
-        (2_990, Event::Tick, &[Terminate]),
-        (15_999, renewal(15_999, false), &[]),
+        (1_000, signal(Signal::SIGTERM, true), &[]),
+        (13_999, renewal(13_999, false), &[]),
+        (14_000, Event::Tick, &[Terminate]),
+        (15_999, Event::Tick, &[]),
         (16_000, Event::Tick, &[Kill, ReportKill(ms(15_000))]),
     ];
     assert_run(start(false), steps);
@@ -173,6 +174,18 @@ fn sigterm_counts_even_if_the_exit_is_seen_first() {
         (4_000, signal(Signal::SIGTERM, false), &[]),
         (18_999, renewal(18_999, false), &[]),
         (19_000, Event::Tick, &[Kill, ReportKill(ms(16_000))]),
+    ];
+    assert_run(start(false), steps);
+}
+
+#[test]
+fn broadcast_sigterm_is_repeated_only_before_the_kill() {
+    let steps: &[(_, _, &[_])] = &[
+        (1_000, signal(Signal::SIGTERM, true), &[]),
+        (1_500, Event::Exited(143), &[]),
+        (13_999, renewal(13_999, false), &[]),
+        (14_000, Event::Tick, &[Terminate]),
+        (16_000, Event::Tick, &[Kill, ReportKill(ms(15_000))]),
     ];
     assert_run(start(false), steps);
 }
@@ -327,8 +340,7 @@ fn run_random(seed: u64) -> (Action, bool) {
                     assert!(is_killed && !is_kill_reported, "seed {seed}: untimely report");
                     is_kill_reported = true;
                 }
-                Forward(_) | ResetTerminated | MarkGroupTerminated | ReportSurvivors
-                | ReportStuck => {}
+                Forward(_) | ResetTerminated | ReportSurvivors | ReportStuck => {}
             }
         }
         assert!(!world.is_gone, "seed {seed}: not released");
