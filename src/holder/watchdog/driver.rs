@@ -186,9 +186,9 @@ impl<'a> Driver<'a> {
                 Action::ResetTerminated => self.terminated.clear(),
                 Action::Kill => tree::signal(&processes(), rustix::process::Signal::KILL),
                 Action::ReportKill(time_allowed) => self.warnings.print(format!(
-                    "the command of {name} did not exit within {} of SIGTERM; killed {}",
-                    format_duration(time_allowed),
-                    tree::describe(&processes())
+                    "killed {} under the lock {name}: still running {} after SIGTERM",
+                    tree::describe(&processes()),
+                    format_duration(time_allowed)
                 )),
                 Action::ReportSurvivors => self.warnings.print(format!(
                     "cannot kill {}; keeping the lock {name} for as long as it runs",

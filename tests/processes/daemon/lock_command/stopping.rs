@@ -67,7 +67,7 @@ fn leftovers_get_the_grace_period() {
     let job = "setsid sh daemon & until [ -e up ]; do sleep 0.05; done; exit 3";
     let (status, _, log) = machine.run(&format!("$P lock --grace 500ms x -- sh -c '{job}'"));
     assert_eq!(status, 3);
-    assert_eq!(log.matches("did not exit within 0.50 s").count(), 1, "{log}");
+    assert_eq!(log.matches("still running 0.50 s after SIGTERM").count(), 1, "{log}");
     assert!(log.contains(&format!("pid {} (sh)", machine.command_pid())), "{log}");
     assert_eq!(machine.read("got"), "TERM\n");
     assert!(!is_running(machine.command_pid()));
