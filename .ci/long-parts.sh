@@ -145,7 +145,7 @@ part_tailnet() {
   run_tests cargo test --test tailnet -- --ignored --skip soak --skip fleet --skip wrong_lists --test-threads 6
 }
 
-# Operates the fleet of docs/fleet.md and checks its instruments, and installs one from a file of host names.
+# Operates the fleet of docs/fleet.md, checks its instruments and loses its voters, and installs one from host names.
 part_fleet() {
   need system_packages tailnet_binaries
   run_tests cargo test --test tailnet fleet -- --ignored --nocapture --test-threads 1

@@ -4,6 +4,7 @@ mod dashboard;
 mod guide;
 mod instruments;
 mod inventory;
+mod lost_voters;
 mod own_file;
 mod procedures;
 mod runs;

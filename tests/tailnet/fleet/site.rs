@@ -141,6 +141,23 @@ impl Site {
         self.hosts.retain(|host| host.name != name);
     }
 
+    /// Like [`Self::lose`], but keeps the machine's disk, except for its Tailscale identity. The hub
+    /// cannot delete a device, and either way the machine boots without a Tailscale address.
+    pub fn lose_and_delete_device(&mut self, name: &str) -> Host {
+        self.set_connected(name, false);
+        let index = self.hosts.iter().position(|host| host.name == name).expect(name);
+        let mut host = self.hosts.remove(index);
+        host.run("systemctl stop tailscaled; rm -r /var/lib/tailscale");
+        host.machine.power_off();
+        host
+    }
+
+    /// Boots a lost machine at its old public address.
+    pub fn bring_back(&self, host: &mut Host) {
+        self.tailnet.set_connected(host.number, true);
+        host.machine.power_on();
+    }
+
     pub fn nodes(&self) -> impl Iterator<Item = &Host> {
         self.hosts.iter().filter(|host| host.role != Role::Monitor)
     }
