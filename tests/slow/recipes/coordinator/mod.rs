@@ -2,6 +2,7 @@
 
 mod container;
 mod disaster;
+mod firewall;
 mod procedures;
 mod rescue;
 mod restore;

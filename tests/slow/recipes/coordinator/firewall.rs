@@ -1,0 +1,40 @@
+//! The firewall of `docs/fleet.md`, on a machine that also uses `nftables.service`.
+
+use core::net::Ipv4Addr;
+use core::time::Duration;
+use std::io::ErrorKind;
+use std::net::TcpStream;
+
+use super::disaster::address;
+use super::{SETUP, Site};
+use support::documents::Markdown;
+use support::harness::needs;
+
+#[test(part = "systemd")]
+fn port_stays_closed_when_nftables_starts_reloads_or_restarts() {
+    needs(&["nft"]);
+    let site = Site::boot(1);
+    site.bridge.add_address(Ipv4Addr::new(10, 99, 0, 254));
+    let a = &site.machines[0];
+    a.run(&format!("{SETUP} --new-cluster"));
+    let port = format!("{}:8770", address(a)).parse().unwrap();
+    let connect = |timeout| site.bridge.net().within(|| TcpStream::connect_timeout(&port, timeout));
+    connect(support::WAIT_TIMEOUT).expect("the port should be open without the firewall");
+
+    let guide = Markdown::read("docs/fleet.md");
+    a.run(&format!("cat >/etc/ringrift.nft <<'END'\n{}END", guide.block("nft")));
+    a.run(&guide.block_with("sh", "ringrift-firewall"));
+
+    for action in ["start", "reload", "restart"] {
+        // The table `other` shows that the service has flushed the rules.
+        a.run(&format!("nft add table inet other; systemctl {action} nftables"));
+        a.assert_fails("nft list table inet other", "No such file");
+
+        let error = connect(Duration::from_millis(300)).expect_err(action);
+        assert_eq!(error.kind(), ErrorKind::TimedOut, "{action}");
+    }
+
+    // A mistake in these rules must not take down the machine's other rules.
+    a.run("echo mistake >>/etc/ringrift.nft");
+    a.run("systemctl restart nftables; systemctl reload nftables; nft list table inet filter");
+}
