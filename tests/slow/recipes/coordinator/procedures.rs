@@ -1,9 +1,10 @@
-//! Changing a setting, rolling back a deployment, and maintenance.
+//! Changing a setting, rolling back a deployment, maintenance, and replacing a machine.
 
+use super::disaster::{Kind, address, install_command};
 use super::{CONFIG, Site};
 use support::systemd::coordinator::{
-    self, deploy_command, maintenance_commands, rollback_command, running_version, save_count,
-    start_count,
+    self, SETUP_ARGUMENTS, deploy_command, maintenance_commands, rollback_command, running_version,
+    save_count, start_count,
 };
 use support::systemd::machine::Machine;
 use support::systemd::workstation::Workstation;
@@ -100,4 +101,21 @@ fn maintenance_outlasts_a_reboot_of_every_machine_and_a_promotion() {
     site.machines[0].run(&end);
     assert_eq!(running_version(standby).unwrap(), "2");
     assert_eq!(total(&site, start_count), starts + 1);
+}
+
+#[test(part = "recipes")]
+fn voter_of_a_cluster_from_a_file_is_replaced() {
+    let mut site = Site::with_fleet(Kind::OwnFile);
+    site.lose(1);
+    site.prepare_successors(&["e"]);
+
+    let [e, b, ..] = &site.machines[..] else { unreachable!() };
+    let config = b.run(&format!("cat {CONFIG}")).replace("[a, b, c]", "[b, c, e]");
+    let install = install_command(&site.list_hosts(&config), &b.run("cat /etc/ringrift/keys"));
+    e.run(&format!("{install} {SETUP_ARGUMENTS}"));
+    site.machines[site.wait_leader()]
+        .run(&format!("ringrift-p2p voters replace a e={}", address(e)));
+    site.apply_file();
+
+    site.assert_recovered();
 }
