@@ -50,7 +50,8 @@ fn hardened_0_2_0_machine_is_repaired_and_purged() {
     let unprivileged = "setpriv --reuid nobody --regid nogroup --clear-groups ringrift-p2p";
     assert!(a.run(&format!("cd /; {unprivileged} check")).contains("was not checked"));
     a.assert_fails(&format!("cd /; {unprivileged} setup"), "run the command with sudo");
-    let install_hook = format!("cp /bin/true /root/hook; cp {CONFIG} /root; cd /root");
+    a.install("no-op", "");
+    let install_hook = format!("cp /usr/local/bin/no-op /root/hook; cp {CONFIG} /root; cd /root");
     let edit_config = "echo 'hooks: {on_gain: [/root/hook]}' >>distributed_hosts.yaml";
     a.assert_fails(
         &format!("{install_hook}; {edit_config}; ringrift-p2p check -c distributed_hosts.yaml"),

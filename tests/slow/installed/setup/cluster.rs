@@ -22,7 +22,7 @@ fn two_servers_and_a_witness_share_one_file() {
     a.assert_refused("./ringrift-p2p setup --witness", "no other voter can lead");
     // Only the servers have this program.
     for server in [&a, &b] {
-        server.run_ok("cp /bin/true /usr/local/bin/work");
+        server.install_no_op("/usr/local/bin/work");
     }
     a.run_ok(&format!("sed -i '$a hooks: {{on_gain: [/usr/local/bin/work]}}' {CONFIG}"));
     a.restart(&mut node_a);
@@ -93,7 +93,7 @@ fn every_machine_is_checked_for_its_programs_and_starts_without_them() {
         // The cluster still needs this node's vote.
         machine.restart(node);
         machine.wait_output("ringrift-p2p voters --json | tr -d ' '", "\"quorum_tolerance\":1");
-        machine.run_ok("cp /bin/true /usr/local/bin/work");
+        machine.install_no_op("/usr/local/bin/work");
         let check = machine.run_ok("ringrift-p2p check");
         assert!(check.contains("ringrift-address@10.99.0.100"), "{check}");
     }

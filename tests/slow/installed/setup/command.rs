@@ -324,7 +324,9 @@ fn check_finds_programs_in_the_path_of_the_service() {
 
     on_machines(|[a]| {
         a.run(&format!("{SETUP} --new-cluster; echo 'health.command: [probe]' >>{CONFIG}"));
-        a.run("install -D /bin/true /opt/own/probe; install /bin/true /home/probe");
+        a.run(
+            "echo '#!/bin/sh' >no-op; install -D no-op /opt/own/probe; install no-op /home/probe",
+        );
         a.assert_fails(&format!("PATH=/opt/own:$PATH {CHECK}"), "not found in PATH");
 
         write_override(&a, "Environment=PATH=/opt/own");

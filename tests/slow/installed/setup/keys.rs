@@ -16,8 +16,8 @@ fn admission_follows_a_rotation_to_a_new_key_file() {
     let join = |option: &str| format!("./ringrift-p2p setup {option}");
     a.run_ok("ringrift-p2p keygen >new");
     a.run_ok(&format!("sed -i 's|{KEYS}|{KEYS}2|' {CONFIG}"));
-    let write_keys =
-        |files: &str| a.run_ok(&format!("cat {files} | install -m 600 /dev/stdin {KEYS}2"));
+    a.run_ok(&format!("install -m 600 /dev/null {KEYS}2"));
+    let write_keys = |files: &str| a.run_ok(&format!("cat {files} >{KEYS}2"));
 
     write_keys("new");
     let (succeeded, output) = a.run("ringrift-p2p invite");
@@ -44,7 +44,7 @@ fn cluster_that_was_encrypted_while_running_admits_machines() {
     let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
     let configure = |gossip: &str| {
         let text = format!("voters: [a]\nhosts: {{a: 10.99.0.1}}\ngossip: {{{gossip}}}\n");
-        a.run_ok(&format!("printf '{text}' | install -D -m 644 /dev/stdin {CONFIG}"));
+        a.write(CONFIG, &text);
     };
     a.run_ok("install ringrift-p2p /usr/local/bin");
     configure("");

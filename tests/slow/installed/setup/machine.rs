@@ -54,6 +54,13 @@ impl<'a> Machine<'a> {
         self.run_ok(&format!("install -D -m 644 upload {path}"));
     }
 
+    /// Installs a program that does nothing. A copy of `true` would fail with uutils, which selects
+    /// the utility by the name of the file.
+    pub fn install_no_op(&self, path: &str) {
+        self.write(path, "#!/bin/sh\n");
+        self.run_ok(&format!("chmod 755 {path}"));
+    }
+
     /// Runs `setup` with these options, starts the node, and waits until it knows a leader.
     #[track_caller]
     pub fn set_up(&self, options: &str) -> Process {

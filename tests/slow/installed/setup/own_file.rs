@@ -163,7 +163,8 @@ fn file_is_judged_as_the_service_would_see_it() {
     on_machines(|[a]| {
         let install = format!("{SETUP} --config mine.yaml");
         a.run(
-            "install -m 700 /bin/true /usr/local/bin/private; install -D /bin/true /opt/own/tool",
+            "echo '#!/bin/sh' >no-op
+             install -m 700 no-op /usr/local/bin/private; install -D no-op /opt/own/tool",
         );
         a.run("(umask 077; /tmp/dist/ringrift-p2p keygen >/root/keys)");
         for (setting, error) in [
