@@ -151,6 +151,16 @@ part_fleet() {
   run_tests cargo test --test tailnet fleet -- --ignored --nocapture --test-threads 1
 }
 
+# The README's installation and the fleet guide on Debian 13, with uutils and sudo-rs.
+part_debian_13() {
+  need system_packages tailnet_binaries debian_13_root
+  local -x RINGRIFT_DEBIAN_13=$PWD/target/debian-13
+  run_tests cargo test --test slow setup::readme:: -- --ignored
+  run_tests cargo test --test slow coordinator::firewall:: -- --ignored
+  run_tests cargo test --test tailnet fleet::guide:: -- --ignored
+  run_tests cargo test --test tailnet fleet::inventory:: -- --ignored
+}
+
 # Missing, misspelt and outdated address lists on real Tailscale, compared with no lists.
 part_wrong_lists() {
   need system_packages tailnet_binaries

@@ -85,6 +85,11 @@ provide_release_artifacts() {
   run dist/build
 }
 
+provide_debian_13_root() {
+  command -v mmdebstrap >/dev/null || apt_install mmdebstrap
+  run tests/support/systemd/build-debian-13
+}
+
 provide_arm64_guest() {
   need release_artifacts
   hash qemu-system-aarch64 mmdebstrap modinfo cpio xz 2>/dev/null || apt_install qemu-system-arm mmdebstrap kmod cpio xz-utils

@@ -8,6 +8,9 @@
 #
 # If DISK names a directory, the upper layer is kept there, so the same system can boot again. It
 # then also starts the units that have been enabled.
+#
+# If RINGRIFT_DEBIAN_13 names the output of build-debian-13, that is the lower layer instead of the
+# host's root.
 set -euo pipefail
 mount --make-rprivate /
 up=${DISK:-$(mktemp -d)}
@@ -16,7 +19,7 @@ unset TMPDIR
 [ -n "${DISK:-}" ] || mount -t tmpfs tmpfs "$up"
 mkdir -p "$up"/{upper,work,root}
 root=$up/root
-mount -t overlay overlay -o "lowerdir=/,upperdir=$up/upper,workdir=$up/work" "$root"
+mount -t overlay overlay -o "lowerdir=${RINGRIFT_DEBIAN_13:-/},upperdir=$up/upper,workdir=$up/work" "$root"
 mount -t proc proc "$root/proc"
 mount --bind "$root/proc/sys" "$root/proc/sys"
 mount -o remount,ro,bind "$root/proc/sys"

@@ -1,8 +1,8 @@
 //! Machines that run systemd, are installed with `setup` and require an admin token.
 
 use std::cell::Cell;
-use std::fs;
 use std::path::Path;
+use std::{env, fs};
 use tempfile::TempDir;
 
 use crate::bridge::{Bridge, bridged_hosts};
@@ -12,10 +12,22 @@ use crate::systemd::{SCRIPT_TIMEOUT, System};
 use crate::target::Target;
 use crate::{WAIT_TIMEOUT as TIMEOUT, poll_until};
 
-/// Runs the scripts that the test sends, in order. The tests are root already, so `sudo` only runs
-/// its arguments.
+/// The scripts run as root already, so `sudo` only has to run its arguments.
+const FAKE_SUDO: &str = r#"sudo() { "$@"; }"#;
+
+/// Runs the real `sudo` from an unprivileged account, which `build-debian-13` creates.
+const REAL_SUDO: &str =
+    r#"sudo() { setpriv --reuid debian --regid debian --init-groups /usr/bin/sudo "$@"; }"#;
+
+/// Fails unless the scripts really get sudo-rs and uutils.
+const CHECK_DEBIAN_13: &str = r#"
+sudo --version 2>&1 | grep sudo-rs
+realpath "$(sudo which install)" | grep coreutils
+[ "$(sudo printenv SUDO_USER)" = debian ]
+"#;
+
+/// Runs the scripts that the test sends, in order.
 const SCRIPT_RUNNER: &str = r#"
-sudo() { "$@"; }
 export -f sudo
 export HOME=/root
 cd /mnt/shared
@@ -108,14 +120,19 @@ impl Machine {
 
     fn boot_from(disk: Option<TempDir>, name: &'static str, net: &Net, binaries: &Path) -> Self {
         let network_prefix = ["nsenter", &format!("--net={}", net.path())];
+        let is_debian_13 = env::var_os("RINGRIFT_DEBIAN_13").is_some();
+        let sudo = if is_debian_13 { REAL_SUDO } else { FAKE_SUDO };
         let system = System::boot_from(
             disk.as_ref().map(TempDir::path),
             binaries,
             &network_prefix,
-            SCRIPT_RUNNER,
+            &format!("{sudo}{SCRIPT_RUNNER}"),
         );
         let machine = Self { name, system, script_count: Cell::new(0), _disk: disk };
         machine.run(&format!("hostname {name}; hostname >/etc/hostname"));
+        if is_debian_13 {
+            machine.run(CHECK_DEBIAN_13);
+        }
         machine
     }
 

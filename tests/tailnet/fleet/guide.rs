@@ -2,7 +2,9 @@
 
 use super::site::{Host, Role, Site};
 use support::documents::{Markdown, all_blocks};
-use support::systemd::coordinator;
+use support::systemd::coordinator::{
+    self, deploy_command, maintenance_commands, rollback_command, running_version,
+};
 
 pub const PAGE: &str = "docs/fleet.md";
 
@@ -102,4 +104,31 @@ pub fn install_firewall(host: &Host, rules: &str) {
     host.write(FIREWALL, rules);
     host.run(&commands);
     host.run("nft delete table inet other");
+}
+
+/// Unlike `instruments_match_the_operations`, this is short enough to repeat on Debian 13.
+#[test]
+#[ignore = "takes two minutes: .ci/run fleet"]
+fn every_section_works() {
+    let site = follow();
+    let worker = &site["w1"];
+    site["monitor"]
+        .wait_until(r#"curl -s 'localhost:9090/api/v1/query?query=sum(up)' | grep '"6"'"#);
+
+    for (version, command) in [("2", deploy_command()), ("1", rollback_command())] {
+        for voter in site.voters() {
+            coordinator::deploy(voter, version);
+        }
+        worker.run(&command);
+        assert_eq!(running_version(site.wait_leader()).unwrap(), version);
+    }
+    let read_log = Markdown::read(PAGE).section("Read the coordinator's log").block("sh");
+    let log = site.wait_leader().run(&read_log);
+    assert!(log.contains("coordinator 1 started"), "{log}");
+
+    let [begin, end] = maintenance_commands();
+    worker.run(&begin);
+    assert!(site.voters().all(|voter| running_version(voter).is_none()));
+    worker.run(&end);
+    site.wait_leader();
 }

@@ -16,6 +16,7 @@ mod lost_voters;
 mod machine;
 mod mounts;
 mod own_file;
+mod readme;
 mod rebuild;
 mod returns;
 mod workers;
