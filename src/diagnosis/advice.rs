@@ -75,10 +75,10 @@ pub(super) fn on(context: &Snapshot<'_>, node: NodeId) -> String {
 pub(crate) const RESCUE_CONDITION: &str =
     "If the quorum is permanently lost, and no machine is merely cut off, rescue the cluster.";
 
-/// Completes a sentence in the output of every rescue and restore.
-pub(crate) const LOST_VOTERS_REMEDY: &str = "wipe the lost voters. If they boot with their data and \
-    reach each other, they can elect a second leader, even if they are cut off from this cluster. If \
-    you cannot wipe them, see docs/recovery.md.";
+/// Follows the advice to wipe the lost voters, in the output of every rescue and restore.
+pub(crate) const LOST_VOTERS_RISK: &str = "If they boot with their data and reach each other, they can \
+    elect a second leader, even if they are cut off from this cluster. If you cannot wipe them, see \
+    docs/recovery.md.";
 
 /// Returns the command that recovers from permanent quorum loss, if there is no quorum.
 pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {

@@ -8,7 +8,7 @@ use ringrift_wire::NodeId;
 use super::kept_data::KeptData;
 use super::plan::Context;
 use crate::config;
-use crate::diagnosis::advice::{LOST_VOTERS_REMEDY, RESCUE_CONDITION};
+use crate::diagnosis::advice::{LOST_VOTERS_RISK, RESCUE_CONDITION};
 
 /// Returns whether the machine has the files of an earlier `setup`, but not the data of its node.
 pub(super) fn is_restored(context: Context<'_>, name: NodeId) -> bool {
@@ -23,7 +23,8 @@ pub(super) fn is_restored(context: Context<'_>, name: NodeId) -> bool {
 /// voters may bootstrap by themselves, so that no later command could give this warning.
 pub(super) fn note(name: NodeId) -> String {
     format!(
-        "{name} starts without data. If you are restoring a lost cluster, {LOST_VOTERS_REMEDY}\n"
+        "{name} starts without data. If you are restoring a lost cluster, wipe the lost voters. \
+         {LOST_VOTERS_RISK}\n"
     )
 }
 

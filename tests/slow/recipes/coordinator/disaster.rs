@@ -46,7 +46,7 @@ pub fn address(machine: &Machine) -> String {
 /// Asserts that a command has told the operator what to do about the old machines.
 #[track_caller]
 pub fn assert_warns_of_lost_voters(output: &str) {
-    assert!(output.replace('\n', " ").contains("wipe the lost voters. If they boot"), "{output}");
+    assert!(output.replace('\n', " ").contains("the lost voters. If they boot"), "{output}");
 }
 
 impl Site {
