@@ -159,6 +159,9 @@ impl<'a> Driver<'a> {
     }
 
     fn tick(&mut self, inbox: &mut Inbox) {
+        if inbox.has_received_sigterm {
+            self.handle(Event::UnitTerminated);
+        }
         for (number, is_broadcast) in core::mem::take(&mut inbox.relayed) {
             let Ok(signal) = Signal::try_from(number) else { continue };
             // Some programs, such as timeout(1), move to a process group of their own.

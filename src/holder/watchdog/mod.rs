@@ -365,6 +365,8 @@ struct Inbox {
     relayed: Vec<(i32, bool)>,
     /// The first termination signal that `lock` or the watchdog has received.
     termination: Option<i32>,
+    /// Whether the watchdog itself has received SIGTERM.
+    has_received_sigterm: bool,
     /// The report that the session sends, if the lock is a service.
     published: Option<watch::Sender<CandidateReport>>,
     /// The report to publish next, unless the command is stopping.
@@ -386,6 +388,7 @@ impl Inbox {
             signals: SignalQueue::new(&signals::TERMINATION)?,
             relayed: Vec::new(),
             termination: None,
+            has_received_sigterm: false,
             published: None,
             next_report: None,
             address_state: AddressState::Pending,
@@ -416,8 +419,12 @@ impl Inbox {
 
     fn receive(&mut self) {
         self.read_messages();
-        let received = self.signals.drain().into_iter().find(|info| info.is_termination());
-        self.termination = self.termination.or(received.map(|info| info.signal as i32));
+        for received in self.signals.drain() {
+            if received.is_termination() {
+                self.termination.get_or_insert(received.signal as i32);
+            }
+            self.has_received_sigterm |= received.signal == Signal::SIGTERM;
+        }
     }
 
     const fn is_terminating(&self) -> bool {

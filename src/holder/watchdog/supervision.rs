@@ -42,6 +42,9 @@ pub(super) enum Event {
         /// The command is still in the job's process group, and so receives broadcasts.
         is_in_group: bool,
     },
+    /// The watchdog itself has received SIGTERM. It has a session of its own, so that signal was sent to
+    /// every process of the unit, and not only to a process group.
+    UnitTerminated,
     /// `lock` is dead. `has_protected` is set if a process cannot be signalled from here.
     Orphaned {
         has_protected: bool,
@@ -166,6 +169,7 @@ pub(super) struct Supervision {
     /// When `lock` received SIGTERM. Other signals do not always mean that the command should stop:
     /// many servers reload on SIGHUP.
     sigterm_received_at: Option<Duration>,
+    is_unit_terminated: bool,
     /// When the command first got SIGTERM, unless a renewal has saved it since.
     stop_requested_at: Option<Duration>,
     actions: Vec<Action>,
@@ -184,6 +188,7 @@ impl Supervision {
             grant_at_suspend: None,
             has_forwarded_termination: false,
             sigterm_received_at: None,
+            is_unit_terminated: false,
             stop_requested_at: None,
             actions: Vec::new(),
         }
@@ -207,6 +212,7 @@ impl Supervision {
             Event::Signal { signal, is_broadcast, is_in_group } => {
                 self.on_signal(now, signal, is_broadcast, is_in_group);
             }
+            Event::UnitTerminated => self.is_unit_terminated = true,
             Event::Orphaned { has_protected } => self.on_orphaned(now, has_protected),
             Event::Exited(status) => self.on_exit(now, status),
             Event::Interrupted => {
@@ -328,13 +334,15 @@ impl Supervision {
         }
     }
 
-    /// Leaves the remaining processes alone, at least until `earliest_end`.
-    ///
-    /// After a broadcast SIGTERM, they are probably saving their state already. A second one would abort
-    /// many programs, and the commands in a script's trap, so it comes only one grace period before the kill.
-    fn linger(&mut self, earliest_end: Duration) {
-        let end = self.earliest_kill().saturating_sub(self.grant.grace);
-        self.stage = Stage::Lingering { until: end.max(earliest_end) };
+    /// Leaves the remaining processes alone, at least until `until`.
+    fn linger(&mut self, mut until: Duration) {
+        // If all have had SIGTERM, they are saving their state already. A second one would abort many
+        // programs, and the commands in a script's trap, so it comes only one grace period before the
+        // kill. A signal to a process group proves less: it misses whatever runs under `timeout`.
+        if self.is_unit_terminated {
+            until = until.max(self.earliest_kill().saturating_sub(self.grant.grace));
+        }
+        self.stage = Stage::Lingering { until };
     }
 
     /// Returns the time before which the exit of the first process must not lead to SIGKILL.

@@ -160,6 +160,7 @@ fn sigterm_gives_other_processes_the_time_of_a_move() {
 fn sigterm_counts_even_if_the_exit_is_seen_first() {
     let steps: &[(_, _, &[_])] = &[
         (990, Event::Exited(143), &[]),
+        (990, Event::UnitTerminated, &[]),
         (1_000, signal(Signal::SIGTERM, true), &[]),
         (13_999, renewal(13_999, false), &[]),
         (14_000, Event::Tick, &[Terminate]),
@@ -179,8 +180,21 @@ fn sigterm_counts_even_if_the_exit_is_seen_first() {
 }
 
 #[test]
-fn broadcast_sigterm_is_repeated_only_before_the_kill() {
+fn sigterm_to_a_group_soon_reaches_the_processes_outside_it() {
     let steps: &[(_, _, &[_])] = &[
+        (1_000, signal(Signal::SIGTERM, true), &[]),
+        (1_500, Event::Exited(143), &[]),
+        (3_500, Event::Tick, &[Terminate]),
+        (15_999, renewal(15_999, false), &[]),
+        (16_000, Event::Tick, &[Kill, ReportKill(ms(15_000))]),
+    ];
+    assert_run(start(false), steps);
+}
+
+#[test]
+fn sigterm_to_the_unit_is_repeated_only_before_the_kill() {
+    let steps: &[(_, _, &[_])] = &[
+        (990, Event::UnitTerminated, &[]),
         (1_000, signal(Signal::SIGTERM, true), &[]),
         (1_500, Event::Exited(143), &[]),
         (13_999, renewal(13_999, false), &[]),
@@ -296,6 +310,7 @@ impl World {
                 self.has_exited = true;
                 Event::Exited(0)
             }
+            54 => Event::UnitTerminated,
             50..54 if self.has_exited => {
                 self.is_gone = true;
                 Event::Gone

@@ -2,7 +2,7 @@
 //! deadlines, the admin token, and `sudo`.
 
 use core::time::Duration;
-use rustix::process::{Signal, Uid, kill_process_group};
+use rustix::process::{Signal, Uid, getpgid, kill_process_group};
 use std::fs::{self, Permissions};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -84,6 +84,12 @@ fn wrapped_program_saves_after_a_single_sigterm() {
         machine.remove(&["up", "saved"]);
         let lock = machine.hold(&format!("{command} --ttl 4 {command}"), "sh program; true");
         if is_broadcast {
+            // Like systemd, signal the watchdog too.
+            let watchdog = parent(parent(machine.command_pid()));
+            wait_for("the watchdog's session", || {
+                (getpgid(Some(watchdog)) == Ok(watchdog)).then_some(())
+            });
+            kill(watchdog, Signal::TERM);
             kill_process_group(lock.pid(), Signal::TERM).expect("signal the process");
         } else {
             lock.signal(Signal::TERM);
