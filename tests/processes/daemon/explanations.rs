@@ -59,9 +59,15 @@ fn health_failure_is_named_as_the_cause() {
 
 #[test]
 fn followers_show_what_the_leader_announced() {
-    let mut cluster = three_voters();
+    // A follower that hears of the successor first records only that another leader was elected. With
+    // one of four voters stopped, a successor needs every vote, and a follower votes only after it
+    // has heard the announcement.
+    let mut cluster = on_loopback(4, Timing::LONG);
     cluster.start_all();
     cluster.transfer_to(0);
+    cluster.signal(3, Signal::TERM);
+    cluster.wait_exit(3);
+
     // Unlike `history`, this lists only the node's own records.
     let wait_everywhere = |cluster: &Cluster, nodes: &[usize], expected: &str| {
         nodes.iter().for_each(|node| wait_output(cluster, *node, &["status", "--why"], expected));
