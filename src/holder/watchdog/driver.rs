@@ -159,7 +159,10 @@ impl<'a> Driver<'a> {
     }
 
     fn tick(&mut self, inbox: &mut Inbox) {
-        if inbox.has_received_sigterm {
+        // The watchdog has a session of its own, so its SIGTERM was sent to the whole unit, and not
+        // only to a process group.
+        let has_received_sigterm = core::mem::take(&mut inbox.has_received_sigterm);
+        if has_received_sigterm && !processes().into_iter().any(tree::has_left_unit) {
             self.handle(Event::UnitTerminated);
         }
         for (number, is_broadcast) in core::mem::take(&mut inbox.relayed) {

@@ -365,7 +365,7 @@ struct Inbox {
     relayed: Vec<(i32, bool)>,
     /// The first termination signal that `lock` or the watchdog has received.
     termination: Option<i32>,
-    /// Whether the watchdog itself has received SIGTERM.
+    /// Whether the watchdog itself has received SIGTERM since the last tick.
     has_received_sigterm: bool,
     /// The report that the session sends, if the lock is a service.
     published: Option<watch::Sender<CandidateReport>>,

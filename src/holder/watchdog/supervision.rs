@@ -42,8 +42,7 @@ pub(super) enum Event {
         /// The command is still in the job's process group, and so receives broadcasts.
         is_in_group: bool,
     },
-    /// The watchdog itself has received SIGTERM. It has a session of its own, so that signal was sent to
-    /// every process of the unit, and not only to a process group.
+    /// The whole unit has received SIGTERM, and every process of the command belongs to it.
     UnitTerminated,
     /// `lock` is dead. `has_protected` is set if a process cannot be signalled from here.
     Orphaned {

@@ -27,6 +27,21 @@ pub fn is_stopped(pid: u32) -> bool {
     name_and_state(&pid.to_string()).is_some_and(|(_, state)| state == 'T')
 }
 
+/// Returns whether a process has left the watchdog's control group, for example through `su -` or
+/// `systemd-run --scope`. A stop of the watchdog's unit neither signals nor kills such a process.
+#[must_use]
+pub fn has_left_unit(pid: Pid) -> bool {
+    let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let other = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    is_in_other_cgroup(&own, &other)
+}
+
+/// Compares the contents of two `/proc/PID/cgroup` files, which have one line per hierarchy.
+fn is_in_other_cgroup(own: &str, other: &str) -> bool {
+    // Version 1 hierarchies report the root for a process that is exiting.
+    own.lines().zip(other.lines()).any(|(own, other)| other != own && !other.ends_with(":/"))
+}
+
 /// Lists processes for a message, such as `pid 4711 (rsync), pid 4712 (ssh)`.
 #[must_use]
 pub fn describe(processes: &[Pid]) -> String {
@@ -51,4 +66,21 @@ fn name_and_state(pid: &str) -> Option<(String, char)> {
     // The name may itself contain parentheses.
     let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
     Some((name.to_owned(), rest.chars().next()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exiting_process_has_not_changed_its_cgroup() {
+        let own = "1:name=systemd:/system.slice/a.service\n0::/system.slice/a.service\n";
+        let exiting = "1:name=systemd:/\n0::/system.slice/a.service\n";
+        let moved = "1:name=systemd:/user.slice/b.scope\n0::/user.slice/b.scope\n";
+
+        assert!(!is_in_other_cgroup(own, own));
+        assert!(!is_in_other_cgroup(own, exiting));
+        assert!(!is_in_other_cgroup(own, ""));
+        assert!(is_in_other_cgroup(own, moved));
+    }
 }

@@ -9,7 +9,7 @@ use support::documents::{recipe, text};
 use support::harness::{needs, needs_root};
 use support::net::Net;
 use support::releases::current_binary;
-use support::systemd::machine::Machine;
+use support::systemd::machine::{Machine, Pair};
 
 /// Precedes every program. Each run gets a directory, and keeps it locked until its last process has
 /// exited. There, the program creates `ready` once it has started, and `saved` once it has saved.
@@ -273,6 +273,19 @@ fn program_behind_a_shell_saves() {
 #[test(part = "systemd")]
 fn worker_process_saves() {
     compare_with_plain_unit(WITH_WORKER, &ALL_ENDINGS);
+}
+
+/// systemd neither signals nor kills such a process, so `lock` must end it within the stop timeout.
+#[test(part = "systemd")]
+fn process_outside_the_unit_does_not_outlive_the_lock() {
+    let pair = Pair::boot();
+    let machine = &pair.machines[0];
+    machine.install("app", "systemd-run --scope flock /run/app sleep 1000; echo exited");
+    machine.run("systemd-run --unit app -p TimeoutStopSec=10 ringrift-p2p lock app -- app");
+    machine.wait_until("! flock -n /run/app true");
+
+    machine.run("systemctl stop app");
+    machine.run("flock -n /run/app true");
 }
 
 #[test(part = "recipes")]
