@@ -107,10 +107,22 @@ fn flood_does_not_starve_heartbeats() {
     );
 }
 
+/// The flood can crowd out the voter whose address it spoofs, as SECURITY.md says, so it uses only one.
 #[test]
 fn spoofed_replay_does_not_change_leader() {
+    let prepare = |cluster: &Cluster, to: SocketAddrV4| {
+        // The leader's flood spares the follower that is flooded next. Otherwise the two could fall
+        // back to TCP, and would no longer count each other's duplicates as replays.
+        let (leader, _) = cluster.wait_agreed(&ALL);
+        let is_for_leader = *to.ip() == cluster.address(leader);
+        let sender = if is_for_leader { (leader + 2) % ALL.len() } else { leader };
+
+        let mut captured = capture(cluster, to);
+        captured.retain(|(from, _)| *from.ip() == cluster.address(sender));
+        captured
+    };
     assert_withstands_flood(
-        capture,
+        prepare,
         |net, to, captured| Flood::spoofed(net, to, &captured),
         &["replayed"],
     );
