@@ -124,6 +124,11 @@ fn upgrade_from_1_2_0_and_rollback_with_lists_reject_no_datagram() {
     upgrade_and_roll_back("1.2.0");
 }
 
+#[test(part = "old-releases")]
+fn upgrade_from_1_3_0_and_rollback_with_lists_reject_no_datagram() {
+    upgrade_and_roll_back("1.3.0");
+}
+
 fn upgrade_and_roll_back(release: &str) {
     let previous = released_binary(release);
     let network = Network::new(3);

@@ -188,6 +188,11 @@ fn upgrade_from_1_2_0_and_rollback_keep_every_lock_and_service() {
     upgrade_and_roll_back("1.2.0");
 }
 
+#[test(part = "old-releases")]
+fn upgrade_from_1_3_0_and_rollback_keep_every_lock_and_service() {
+    upgrade_and_roll_back("1.3.0");
+}
+
 fn upgrade_and_roll_back(release: &str) {
     let (old, new) = (released_binary(release), current_binary());
     let mut fixture = Fixture::start(&old);

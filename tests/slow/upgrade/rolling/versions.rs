@@ -56,7 +56,7 @@ fn node_of_1_2_0_cannot_list_versions() {
 fn versions_are_listed_beside_every_release() {
     let releases = [
         "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "1.0.0", "1.1.0",
-        "1.2.0",
+        "1.2.0", "1.3.0",
     ];
     for is_encrypted in [false, true] {
         assert_lists_versions(&mixed_cluster("8902267", is_encrypted), "0.1.0");
