@@ -33,6 +33,28 @@ fn defaults_are_as_documented() {
     assert_eq!((config.gossip, config.data_dir), (GossipConfig::default(), None));
 }
 
+/// The drift and the guard may take 30 ms of the grace period, as they do by default.
+#[test]
+fn automatic_lease_covers_the_drift_of_a_long_grace_period() {
+    for (settings, extension_ms) in [
+        ("hooks.grace: 10ms", 10),
+        ("hooks.grace: 500ms", 500),
+        ("hooks.grace: 1s", 1_000),
+        ("hooks.grace: 90s", 92_734),
+        ("hooks.grace: 1h", 3_710_552),
+        ("election.clock_drift: 500ppm", 1_000),
+        ("election.clock_drift: 10%", 1_201),
+    ] {
+        let config = valid(&format!("voters: [a]\n{settings}\n")).config;
+        assert_eq!(config.max_lease().as_millis(), 10_000 + extension_ms, "{settings}");
+        let lease = config::derived_params(&config, true).lease;
+        assert_eq!(lease.min.as_millis(), 2_800 + extension_ms, "{settings}");
+    }
+
+    let fixed = valid("voters: [a]\nhooks.grace: 90s\nelection.lease: 150s\n").config;
+    assert_eq!(fixed.max_lease(), Duration::from_secs(150));
+}
+
 #[test]
 fn lease_and_peer_timeout_default_to_each_other() {
     let timings = |election: &str| {

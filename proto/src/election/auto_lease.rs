@@ -29,6 +29,7 @@ use core::time::Duration;
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 
+use super::lease::{guard, under_drift};
 use crate::time::Instant;
 
 /// The default, and longest, heartbeat interval for an automatic lease.
@@ -43,6 +44,9 @@ const STEPS: [u32; 13] = [7, 10, 12, 14, 20, 28, 35, 42, 50, 60, 70, 85, 100];
 /// The minimum conservative lease, in heartbeat intervals: 2.8 s by default, which survives a gap
 /// of at least 1.8 s.
 const CONSERVATIVE_HEARTBEATS: u32 = 7;
+/// How much of a grace period the clock drift and the guard may take without a longer lease. They take
+/// this much of the default grace period at the default drift.
+const MAX_GRACE_LOSS: Duration = Duration::from_millis(30);
 
 /// Minimum round-trip times are remembered for one to two of these windows.
 const RTT_WINDOW: Duration = Duration::from_secs(60);
@@ -154,6 +158,25 @@ impl LeaseRange {
     #[must_use]
     pub fn conservative(self, heartbeat: Duration) -> Self {
         Self { min: (heartbeat * CONSERVATIVE_HEARTBEATS).clamp(self.min, self.max), ..self }
+    }
+
+    /// Returns how much a leader adds to a lease from this range, so that its work can stop within
+    /// `grace`. A fixed lease includes the grace period already.
+    ///
+    /// The drift and the guard are deducted from the whole lease. Adding only `grace` would charge its
+    /// share to the time in which the lease must be renewed, and a long grace period would leave none.
+    #[must_use]
+    pub fn extension_for(self, grace: Duration, drift_ppm: u32) -> Duration {
+        const SECOND: Duration = Duration::from_secs(1);
+        if self.is_fixed() {
+            return Duration::ZERO;
+        }
+
+        let usable_per_second = under_drift(SECOND, drift_ppm).saturating_sub(guard(SECOND));
+        let needed = grace.saturating_sub(MAX_GRACE_LOSS);
+        // Leases are sent and stored in whole milliseconds.
+        let millis = (needed.as_nanos() * 1_000).div_ceil(usable_per_second.as_nanos().max(1));
+        grace.max(Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)))
     }
 
     /// Returns the heartbeat interval for `lease`, given the configured interval

@@ -4,6 +4,7 @@
 
 mod connections;
 mod locks;
+mod long_grace;
 mod moved_worker;
 mod services;
 mod table;
