@@ -71,7 +71,7 @@ fn encode_list<T: Encode, E: Encoder>(
     encoder: &mut E,
 ) -> Result<(), EncodeError> {
     if list.len() > max {
-        return Err(EncodeError::Other(BAD_BULLETIN));
+        return Err(EncodeError::Other("a list in the bulletin is too long"));
     }
     (list.len() as u8).encode(encoder)?;
     list.iter().try_for_each(|item| item.encode(encoder))

@@ -39,7 +39,7 @@ const TRIAL_FIELD: u64 = 0x7269_6e67_7269_6674;
 /// Uses the oldest format version, which every node can read.
 ///
 /// # Errors
-/// Fails if the message is too long, carries too many updates, or contains an address that is only
+/// Fails if the message is too long, has a list that is, or contains an address that is only
 /// valid on this machine. The contents of `buffer` are then unspecified.
 pub fn encode(
     envelope: &Envelope,
@@ -64,9 +64,12 @@ pub fn encode_as(
     let writer = SliceWriter::new(&mut buffer[HEADER_LEN..]);
     let mut encoder = EncoderImpl::new(writer, CONFIG);
     let Envelope { sender, boot, message } = envelope;
-    // After validation, the only possible error is a full buffer.
-    write_payload(&mut encoder, version, *sender, *boot, message)
-        .map_err(|_| EncodeError::TooLong)?;
+    match write_payload(&mut encoder, version, *sender, *boot, message) {
+        Ok(()) => {}
+        Err(error::EncodeError::Other(reason)) => return Err(EncodeError::Invalid(reason)),
+        // The buffer is full. bincode's other errors concern types that no message uses.
+        Err(_) => return Err(EncodeError::TooLong),
+    }
 
     let length = HEADER_LEN + encoder.into_writer().bytes_written();
     write_header(&mut buffer[..length], version, cluster_tag, boot.nonce);

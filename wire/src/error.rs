@@ -100,4 +100,7 @@ pub enum EncodeError {
     /// The node's address has an IPv6 scope or flow label.
     #[error("the address {1} of {0} is only valid on this machine")]
     LocalAddress(NodeId, SocketAddr),
+    /// A field exceeds a limit of the format.
+    #[error("the message is invalid: {0}")]
+    Invalid(&'static str),
 }

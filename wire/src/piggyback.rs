@@ -156,8 +156,7 @@ impl<Context> Decode<Context> for Gossip {
 impl Encode for Reachability {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         if self.row.len() > MAX_ROW {
-            // An oversized row shares the error of an oversized update list.
-            return Err(EncodeError::Other(TOO_MANY_UPDATES));
+            return Err(EncodeError::Other("the reachability row has too many voters"));
         }
         self.version.encode(encoder)?;
         (self.row.len() as u8).encode(encoder)?;

@@ -165,7 +165,7 @@ impl VoterSet {
 impl Encode for VoterSet {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         if self.voters.len() > MAX_VOTERS {
-            return Err(EncodeError::Other(BAD_VOTERS));
+            return Err(EncodeError::Other("the voter set has too many voters"));
         }
         self.id.encode(encoder)?;
         self.cluster.encode(encoder)?;

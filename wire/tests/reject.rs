@@ -268,7 +268,11 @@ fn largest_voter_set_fits_sealed_datagram() {
     let largest = heartbeat(MAX_VOTERS);
     assert!(largest.encoded_len() + SEAL_LEN <= MAX_DATAGRAM, "{}", largest.encoded_len());
     assert_eq!(decode(&encoded(&largest), CLUSTER), Ok(largest));
-    assert!(encode(&heartbeat(MAX_VOTERS + 1), CLUSTER, &mut [0; MAX_DATAGRAM]).is_err());
+    let result = encode(&heartbeat(MAX_VOTERS + 1), CLUSTER, &mut [0; MAX_DATAGRAM]);
+    assert!(
+        matches!(result, Err(EncodeError::Invalid(why)) if why.contains("voters")),
+        "{result:?}"
+    );
 }
 
 #[test]
@@ -279,7 +283,8 @@ fn reachability_row_is_limited_to_64_voters() {
     };
     let longest = row(MAX_ROW);
     assert_eq!(decode(&encoded(&longest), CLUSTER), Ok(longest));
-    assert!(encode(&row(MAX_ROW + 1), CLUSTER, &mut [0; MAX_DATAGRAM]).is_err());
+    let result = encode(&row(MAX_ROW + 1), CLUSTER, &mut [0; MAX_DATAGRAM]);
+    assert!(matches!(result, Err(EncodeError::Invalid(why)) if why.contains("row")), "{result:?}");
     let too_long = with_body(19, &[&[1, 65][..], &[7; 65]].concat());
     assert_eq!(decode(&too_long, CLUSTER), Err(DecodeError::TooManyUpdates));
 }

@@ -105,6 +105,9 @@ pub const STOP_GRACE: Duration = Duration::from_millis(500);
 /// Upper bound on the time to stop, including stopping leader work, unless the shutdown is planned.
 pub const MAX_STOP_TIME: Duration = Duration::from_millis(950);
 
+/// A message that cannot be encoded is usually sent again with every heartbeat or probe.
+const ENCODE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The sender identity in every datagram from this process.
 #[derive(Clone, Copy, Debug)]
 pub struct SenderId {
@@ -172,6 +175,7 @@ pub struct Engine<M, S, C> {
     clock_monitor: ClockMonitor,
     /// When the previous tick expected the next timeout.
     expected_timeout: Option<Instant>,
+    next_encode_warning_at: Instant,
     leaderless: Leaderless,
     version_skew: VersionSkew,
     unreadable: UnreadableTracker,
@@ -222,6 +226,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             disk_watchdog: None,
             clock_monitor: ClockMonitor::default(),
             expected_timeout: None,
+            next_encode_warning_at: Instant::ZERO,
             leaderless: Leaderless::default(),
             version_skew: VersionSkew::default(),
             unreadable: UnreadableTracker::default(),
@@ -680,7 +685,11 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             Ok(length) => length,
             Err(error) => {
                 self.handles.metrics.totals.unsent.add(1);
-                debug!(%to, kind = kind.as_str(), %error, "message does not fit in a datagram");
+                let now = self.clock.now();
+                if now >= self.next_encode_warning_at {
+                    self.next_encode_warning_at = now + ENCODE_WARNING_INTERVAL;
+                    warn!(%to, kind = kind.as_str(), %error, "cannot encode a datagram; please report this as a bug");
+                }
                 return;
             }
         };

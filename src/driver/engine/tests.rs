@@ -11,7 +11,9 @@ use ringrift_proto::election::record::Promise;
 use ringrift_proto::node::Deadline;
 use ringrift_proto::node::Write;
 use ringrift_proto::transport_choice::Transport;
-use ringrift_wire::{Heartbeat, Kind, Ping, Refusal, Release, VoterSetId, decode, encode};
+use ringrift_wire::{
+    Heartbeat, Kind, Ping, Reachability, Refusal, Release, VoterSetId, decode, encode,
+};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::os::unix::net::UnixStream;
@@ -360,6 +362,27 @@ fn datagram_carries_sender_and_boot() {
     assert_eq!(*to, peer());
     let expected = (fixtures::follower().node, Boot { sequence: 1, nonce: 2 });
     assert_eq!((envelope.sender, envelope.boot), expected);
+}
+
+#[test]
+fn encoding_failures_are_logged_with_their_cause_once_a_minute() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+    let _guard = tracing::subscriber::set_default(subscriber);
+
+    let mut harness = harness(1);
+    let oversized = Message::Reachability(Reachability { version: 1, row: vec![0; 100] });
+    for (seconds, warnings) in [(0, 1), (59, 1), (1, 2)] {
+        harness.clock.advance(Duration::from_secs(seconds));
+        harness.script([send(oversized.clone())]);
+        harness.datagram(ping(9));
+
+        let text = std::fs::read_to_string(log.path()).unwrap();
+        let lines =
+            text.lines().filter(|line| line.contains("WARN") && line.contains("too many voters"));
+        assert_eq!(lines.count(), warnings, "{text}");
+    }
+    assert_eq!(harness.socket.take(), []);
 }
 
 #[test]
