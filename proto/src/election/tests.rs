@@ -469,6 +469,85 @@ fn successor_removes_departing_leader() {
     assert_eq!(net.leader(), Some(id("b")));
 }
 
+fn refusal_code(reply: &Reply) -> Option<&'static str> {
+    if let Reply::Refused(why) = reply { Some(why.code()) } else { None }
+}
+
+#[test]
+fn full_set_replaces_a_follower_but_not_the_leader() {
+    let mut net = TestNetwork::with_leader(&["a", "b", "c", "d", "e", "f", "g", "h", "i"], |_| {});
+    net.start("j");
+    let term = net.term();
+
+    let reply = change(&mut net, "a", VoterChange::Replace { old: id("a"), new: id("j") });
+    assert_eq!(refusal_code(&reply), Some("TOO_MANY"));
+    let reply = change(&mut net, "a", VoterChange::Replace { old: id("i"), new: id("j") });
+    assert_eq!(refusal_code(&reply), None);
+
+    net.run(LEASE);
+    assert_eq!(voters_of(&net, "b"), "abcdefghj");
+    assert_eq!((net.leader(), net.term()), (Some(id("a")), term));
+}
+
+/// Returns the servers `a` and `b` with the witness `w`. `a` leads, and `d` is running.
+fn two_servers_and_a_witness() -> TestNetwork {
+    let mut net = TestNetwork::with_leader(&["a", "b", "w"], |params| {
+        params.static_ranks.get_mut(&id("w")).unwrap().never_leads = true;
+        // The second voter of a set may first hear of it with the next regular heartbeat.
+        params.election_timeout = LEASE;
+    });
+    net.start("d");
+    net
+}
+
+#[test]
+fn leader_without_a_successor_is_not_removed() {
+    for is_lost in [true, false] {
+        let mut net = two_servers_and_a_witness();
+        if is_lost {
+            net.kill("b");
+        } else {
+            net.with(id("b"), |node, now| node.command(now, 1, Command::Drain));
+        }
+        net.run(LEASE);
+
+        let reply = change(&mut net, "a", VoterChange::Remove(id("a")));
+        assert_eq!(refusal_code(&reply), Some("NO_TARGET"));
+        assert_eq!(refusal_code(&change(&mut net, "a", VoterChange::Remove(id("b")))), None);
+        assert_eq!(refusal_code(&change(&mut net, "a", VoterChange::Remove(id("w")))), None);
+
+        let reply = change(&mut net, "a", VoterChange::Replace { old: id("a"), new: id("w") });
+        assert_eq!(refusal_code(&reply), Some("NO_TARGET"));
+        let reply = change(&mut net, "a", VoterChange::Replace { old: id("a"), new: id("d") });
+        assert_eq!(refusal_code(&reply), None);
+        net.wait_for("the removal", |net| voters_of(net, "d") == "d");
+    }
+}
+
+#[test]
+fn only_an_operator_cancels_the_removal_of_the_leader() {
+    let mut net = two_servers_and_a_witness();
+    let term = net.term();
+    net.drop_if = |_, to, _| to == id("b");
+    assert_eq!(refusal_code(&change(&mut net, "a", VoterChange::Remove(id("a")))), None);
+    net.kill("b");
+    net.run(LEASE);
+
+    let replacement = VoterChange::Replace { old: id("b"), new: id("d") };
+    let reply = change(&mut net, "a", replacement);
+    assert_eq!(reply, Reply::Refused(Refused::RemovalPending { leader: id("a") }));
+    for automatic in [replacement, VoterChange::Add(id("a"))] {
+        net.with(id("a"), |node, now| assert!(!node.start_automatic_voter_change(now, automatic)));
+    }
+
+    assert_eq!(refusal_code(&change(&mut net, "a", VoterChange::Add(id("a")))), None);
+    let voters = net.nodes[&id("w")].cx.safety.voters();
+    assert_eq!((voters.next, voters.target_size), (None, 3));
+    assert_eq!(refusal_code(&change(&mut net, "a", replacement)), None);
+    assert_eq!(voters_of(&net, "a"), "adw");
+    assert_eq!((net.leader(), net.term()), (Some(id("a")), term));
+}
+
 /// A superseded leader must report the loss, or its work would keep running alongside the next
 /// leader's.
 #[test]

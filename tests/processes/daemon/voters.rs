@@ -30,6 +30,19 @@ fn replace_all_five_voters() {
     watch.check(/* no_early_release */ false);
 }
 
+/// Scripts swap the leader with these two commands, and need no pause between them.
+#[test]
+fn leader_is_removed_as_soon_as_it_has_a_successor() {
+    let (cluster, watch) = DynamicCluster::running(2, 3, "");
+    cluster.command_ok(0, &["remove", HOSTS[1], "--yes"]);
+    cluster.command_ok(0, &["add", HOSTS[1]]);
+    cluster.command_ok(0, &["remove", HOSTS[0], "--yes"]);
+    cluster.command_ok(1, &["add", HOSTS[2]]);
+    cluster.command_ok(1, &["remove", HOSTS[1], "--yes"]);
+    cluster.wait_voters(&HOSTS[2..3]);
+    watch.check(/* no_early_release */ false);
+}
+
 #[test]
 fn drained_standby_stays_drained_and_is_not_promoted() {
     let (mut cluster, watch) =
