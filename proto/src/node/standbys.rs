@@ -182,9 +182,9 @@ impl Standbys {
         if let Some(change) = self.address_change(voters, membership) {
             return Some(change);
         }
-        // No voter is replaced while there is a vacancy, even if no node can fill it.
-        if voters.len() < usize::from(voters.target_size.max(self.voter_count)) {
-            return self.growth(now, voters, membership).map(VoterChange::Add);
+        let has_vacancy = voters.len() < usize::from(voters.target_size.max(self.voter_count));
+        if has_vacancy && let Some(id) = self.growth(now, voters, membership) {
+            return Some(VoterChange::Add(id));
         }
 
         self.count_returned_voters(membership);
@@ -284,7 +284,8 @@ impl Standbys {
         }
     }
 
-    /// Returns the leader's plan for a lost voter, or `None` if no voter is lost.
+    /// Returns the leader's plan for a lost voter, or `None` if no voter is lost or a pending change
+    /// blocks all others.
     pub(super) fn replacement(
         &self,
         now: Instant,
@@ -292,6 +293,10 @@ impl Standbys {
         membership: &Membership,
     ) -> Option<Replacement> {
         let leads_since = self.leads_since?;
+        if voters.next.is_some() {
+            return None;
+        }
+
         let lost = voters.ids().filter_map(|id| membership.member(id));
         let lost = lost.filter(|member| !member.health.is_reachable() || member.has_moved());
         let is_partitioned = |member: &&Member| self.is_partitioned(member, voters, membership);
