@@ -14,7 +14,8 @@ const DEFAULT_PROBE_INTERVAL: Duration = seconds(1);
 group! {
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct MembershipConfig = "membership" {
-        /// Interval between failure detector probes. At most half of `election.peer_timeout`.
+        /// Interval between failure detector probes. At most half of `election.peer_timeout`. Workers briefly
+        /// know no leader if it is half the lease or more.
         probe_interval: Duration = duration(ms(10)..=minutes(1)), or DEFAULT_PROBE_INTERVAL,
             "1 s, or `election.heartbeat_interval` if that is set lower";
         /// Timeout for the reply to a probe. At most half of `probe_interval`.
