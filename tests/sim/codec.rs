@@ -1,7 +1,7 @@
 //! Passes simulated datagrams through the wire codec, optionally corrupting them.
 
 use ringrift_proto::rng::Rng;
-use ringrift_wire::{Envelope, MAX_DATAGRAM, decode, encode};
+use ringrift_wire::{Envelope, MAX_DATAGRAM, SEAL_LEN, decode, encode};
 
 /// The cluster tag of every simulated host.
 pub(crate) const TAG: u32 = 0x51b5_7a6e;
@@ -13,11 +13,12 @@ const CHECKSUM: core::ops::Range<usize> = 10..14;
 /// Encodes and decodes an envelope.
 ///
 /// # Panics
-/// Panics if the envelope does not fit in a datagram or does not survive the round trip.
+/// Panics if the envelope does not fit in an encrypted datagram, or does not survive the round trip.
 pub(crate) fn round_trip(envelope: &Envelope) -> Envelope {
     let mut buffer = [0; MAX_DATAGRAM];
     let length = encode(envelope, TAG, &mut buffer)
         .unwrap_or_else(|error| panic!("{envelope:?} does not encode: {error}"));
+    assert!(length + SEAL_LEN <= MAX_DATAGRAM, "{envelope:?} leaves no room for encryption");
     let decoded = decode(&buffer[..length], TAG)
         .unwrap_or_else(|error| panic!("{envelope:?} does not decode: {error}"));
     assert_eq!(decoded, *envelope, "the codec round trip changed the envelope");

@@ -44,6 +44,7 @@ mod survival;
 mod table_disk;
 mod timeline;
 mod transcript;
+mod voter_limits;
 mod voters;
 mod work;
 mod world;

@@ -17,7 +17,7 @@ use crate::scenarios::Sim;
 use crate::world::{Action, World};
 
 /// Number of random seeds unless `VOTERS_RUNS` is set.
-const DEFAULT_RUNS: u64 = if cfg!(debug_assertions) { 8 } else { 400 };
+pub(crate) const DEFAULT_RUNS: u64 = if cfg!(debug_assertions) { 8 } else { 400 };
 
 /// Seeds that have exposed bugs. In the first two, a successor campaigned on pre-votes counted
 /// against an outdated voter set. In the last, a lease expired earlier than its holder had been
@@ -471,12 +471,12 @@ const CONFIG_FAULTS: [FaultKind; 3] =
     [FaultKind::Twin, FaultKind::WrongVoters, FaultKind::OtherLease];
 
 /// The result of one seed.
-struct Run {
-    world: World,
+pub(crate) struct Run {
+    pub(crate) world: World,
     /// Number of voter set changes.
     changes: u32,
     /// A majority of the disks is lost, so no leader can be elected.
-    is_lost: bool,
+    pub(crate) is_lost: bool,
 }
 
 pub(crate) fn draw_change(world: &mut World) -> VoterChange {
@@ -516,10 +516,12 @@ pub(crate) fn heal_all(world: &mut World) {
 
 /// Runs sweep-style faults with constant voter changes, both manual and automatic, and then heals
 /// everything. A leader must emerge unless a majority of the disks is lost.
-fn run(seed: u64, timeline: bool) -> Run {
+///
+/// `resize` may change the numbers of voters, witnesses and standbys.
+pub(crate) fn run(seed: u64, timeline: bool, resize: impl FnOnce(&mut Options)) -> Run {
     let drawn = Options::draw(seed);
     let mut rng = Rng::new(seed ^ 0x0000_5e70_fa11);
-    let options = Options {
+    let mut options = Options {
         voters: drawn.voters.min(5),
         stream_permille: 0,
         observers: 1 + rng.below(4) as usize,
@@ -539,6 +541,8 @@ fn run(seed: u64, timeline: bool) -> Run {
             .collect(),
         ..drawn
     };
+    resize(&mut options);
+
     let mut world = World::new(options.clone(), Mutation::None, timeline);
     let hosts = world.hosts.len();
     for host in 0..hosts {
@@ -578,7 +582,7 @@ fn random_voter_changes_under_faults() {
     let runs = seeds.len() as u64;
     let (mut with_leader, mut changes, mut failures) = (0, 0, Vec::new());
     for seed in seeds {
-        let run = run(seed, only_seed.is_some());
+        let run = run(seed, only_seed.is_some(), |_| {});
         if let Some(violation) = &run.world.violation {
             failures.push(format!("{seed:#x}: {violation:?}"));
         } else if !run.is_lost && run.world.leader().is_none() {
