@@ -27,7 +27,8 @@ pub enum Action {
     Written(u8),
     WriteFails(u8),
     Crash(u8, LostWrites),
-    Restart(u8, Restart),
+    /// Restarts with this lease.
+    Restart(u8, Restart, u8),
 }
 
 pub struct Cluster {
@@ -302,8 +303,8 @@ impl Model for Cluster {
         for process in state.processes() {
             let voter = state.voter(process);
             let Some(core) = &voter.core else {
-                for &kind in &self.setup.restarts {
-                    actions.push(Action::Restart(process, kind));
+                for (kind, lease) in self.setup.restarts_from(voter.lease) {
+                    actions.push(Action::Restart(process, kind, lease));
                 }
                 continue;
             };
@@ -376,9 +377,9 @@ impl Model for Cluster {
                 state.set_voter(process, voter);
                 state.crashes -= 1;
             }
-            Action::Restart(process, kind) => {
-                self.step(state, process, |voter, _| voter.restart(&self.setup, process, kind));
-            }
+            Action::Restart(process, kind, lease) => self.step(state, process, |voter, _| {
+                voter.restart(&self.setup, process, kind, lease);
+            }),
         }
         self.finish_step(state);
         (before != state).then_some(after)

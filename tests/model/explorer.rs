@@ -16,7 +16,8 @@
 //! 5. Promise files are discarded once no crashes remain, voters with the same role are
 //!    interchangeable, and a release that frees nothing is dropped.
 //! 6. Writes complete immediately, except that a crash may keep one of two writes and lose the
-//!    other.
+//!    other. If the leases differ, the writes of two copies of a request can be pending at once,
+//!    since the longest lease that the second stores depends on the promise made for the first.
 
 use ringrift_wire::NodeId;
 use std::collections::HashMap;
@@ -206,8 +207,11 @@ impl Explorer {
             }
             visit(self, Step::One(to, Input::Receive(packet)), next, stepped.violation);
             if state.crashes > 0 && self.setup.may_crash.contains(&to) {
-                for torn in [LostWrites::Record, LostWrites::Promise] {
-                    self.crash(state, to, Input::Torn(packet, torn), &mut visit);
+                let max_copies = if self.setup.has_different_leases() { 2 } else { 1 };
+                for copies in 1..=max_copies {
+                    for torn in [LostWrites::Record, LostWrites::Promise] {
+                        self.crash(state, to, Input::Torn(packet, copies, torn), &mut visit);
+                    }
                 }
             }
         }
@@ -215,7 +219,9 @@ impl Explorer {
             let facts = *self.facts(state, process);
             let mut inputs = Vec::new();
             if facts.may_restart {
-                inputs.extend(self.setup.restarts.iter().map(|&kind| Input::Restart(kind)));
+                for (kind, lease) in self.setup.restarts_from(facts.lease) {
+                    inputs.push(Input::Restart(kind, lease));
+                }
             }
             if facts.up && self.setup.candidates.contains(&process) {
                 let terms = u8::try_from(self.setup.terms).expect("too many terms for the model");

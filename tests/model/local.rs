@@ -32,9 +32,10 @@ pub enum Input {
     GiveUp,
     Stop,
     Crash,
-    /// Crashes in the middle of the writes that this packet causes.
-    Torn(Packet, LostWrites),
-    Restart(Restart),
+    /// Crashes in the middle of the writes that this many copies of this packet cause.
+    Torn(Packet, u8, LostWrites),
+    /// Restarts with this lease.
+    Restart(Restart, u8),
     /// Another process starts from a copy of its store and trusts it.
     Copy,
     /// No crashes remain, so the promise file will never be read and can be discarded.
@@ -58,6 +59,8 @@ pub struct Outcome {
 #[derive(Clone, Copy, Debug)]
 pub struct VoterSummary {
     pub nonce: u8,
+    /// The configured lease, in ticks.
+    pub lease: u8,
     pub up: bool,
     /// The process is down and may restart.
     pub may_restart: bool,
@@ -213,7 +216,7 @@ impl Locals {
                 let core = voter.core.as_mut()?;
                 core.set_lease_duration(duration(1));
                 core.send_heartbeats(NOW, &others)?;
-                core.set_lease_duration(duration(setup.lease[usize::from(process)]));
+                core.set_lease_duration(duration(voter.lease));
             }
             Input::GiveUp => {
                 let saved_core = voter.core.clone();
@@ -241,8 +244,10 @@ impl Locals {
                 }
             }
             Input::Crash => voter.crash(LostWrites::All),
-            Input::Torn(packet, torn) => voter = voter.torn(&setup, process, packet, torn)?,
-            Input::Restart(kind) => voter.restart(&setup, process, kind),
+            Input::Torn(packet, copies, torn) => {
+                voter = voter.torn(&setup, process, packet, copies, torn)?;
+            }
+            Input::Restart(kind, lease) => voter.restart(&setup, process, kind, lease),
             Input::Copy => {
                 let core = Some(voter.copied(&setup, process));
                 let mut copy = Voter { core, ..voter.clone() };
@@ -304,6 +309,7 @@ fn facts(voter: &Voter) -> VoterSummary {
     };
     VoterSummary {
         nonce: voter.nonce,
+        lease: voter.lease,
         up: core.is_some(),
         may_restart: core.is_none() && voter.crashed,
         leading_term: voter.leading_term(),

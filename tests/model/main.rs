@@ -218,6 +218,49 @@ fn exhaustive_two_terms_one_crash_leases_of_two_lengths() {
     exhaust_with_failover("two terms, a crash, two lengths", setup);
 }
 
+/// Like [`exhaust_with_failover`], for processes with different maximum leases.
+fn exhaust_with_different_leases(name: &str, setup: Setup) {
+    exhaust_with_failover(name, setup);
+}
+
+#[test]
+fn exhaustive_reconfigured_follower() {
+    exhaust_with_different_leases("reconfigured follower", Setup::reconfigured_follower());
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
+fn exhaustive_reconfigured_follower_drift() {
+    let setup = Setup { new_leases: vec![2], ..Setup::reconfigured_follower().uneven() };
+    exhaust_with_different_leases("reconfigured follower, drift", setup);
+}
+
+/// The only voter with a long lease restarts with a short one, before or after it has led.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
+fn exhaustive_reconfigured_leader() {
+    let setup = Setup {
+        lease: vec![2, 1, 1],
+        new_leases: vec![1],
+        may_crash: vec![0],
+        ..no_late_requests(two_terms().with_candidates(&[0, 1]).crashing(1))
+    };
+    exhaust_with_different_leases("reconfigured leader", setup);
+}
+
+/// The first leader has a longer lease than the others, and any voter may crash.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
+fn exhaustive_one_longer_lease() {
+    let setup = Setup {
+        lease: vec![3, 1, 1],
+        short_heartbeats: true,
+        campaigns_in_turn: true,
+        ..no_late_requests(two_terms().with_candidates(&[0, 1]).crashing(1))
+    };
+    exhaust_with_different_leases("one longer lease", setup);
+}
+
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes without optimisation")]
 fn exhaustive_three_terms_drift() {

@@ -66,6 +66,12 @@ fn mutation_abstention_covers_only_own_lease() {
 }
 
 #[test]
+fn mutation_longest_lease_falls_during_a_longer_promise() {
+    let mutation = Mutation::LongestLeaseIgnoresEarlierPromise;
+    counterexample(Setup::reconfigured_follower().with_mutation(mutation));
+}
+
+#[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_abstaining_voter_acknowledges_lower_terms() {
     let mutated = five_voters(reboot()).with_mutation(Mutation::AbstainerAcknowledgesLower);

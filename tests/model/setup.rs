@@ -30,6 +30,8 @@ pub enum Mutation {
     NoAbstention,
     /// A restarted voter abstains only for its own lease duration, not for the longest.
     OwnLeaseAbstained,
+    /// The stored longest lease falls at a short heartbeat, although an earlier promise lasts longer.
+    LongestLeaseIgnoresEarlierPromise,
     /// A lease is measured from the arrival of a reply.
     LeaseFromArrival,
     /// A lease is measured from the latest request, whichever one was acknowledged.
@@ -76,9 +78,11 @@ pub struct Setup {
     pub voters: u8,
     /// The highest term in which any voter campaigns.
     pub terms: u64,
-    /// The promise duration that each process requests, in ticks. All processes must allow for the
-    /// longest.
+    /// The lease with which each process is configured at first, in ticks. It is both the duration
+    /// that the process requests and its maximum.
     pub lease: Vec<u8>,
+    /// The other leases with which a process may be configured when it restarts.
+    pub new_leases: Vec<u8>,
     /// The configured drift bound, rho.
     pub drift_ppm: u32,
     /// Total number of times that a clock skips or doubles a tick.
@@ -123,6 +127,7 @@ impl Setup {
             voters,
             terms,
             lease: vec![lease; voters.into()],
+            new_leases: Vec::new(),
             drift_ppm: 0,
             deviations: 0,
             deviation_spacing: 0,
@@ -171,6 +176,19 @@ impl Setup {
         Self { crashes, ..self }
     }
 
+    /// Creates a setup in which the first voter leads with a three-tick lease, and also sends short
+    /// heartbeats. The second may succeed it, and may restart twice with a lease of one tick or three.
+    pub fn reconfigured_follower() -> Self {
+        Self {
+            new_leases: vec![1, 3],
+            short_heartbeats: true,
+            late_requests: false,
+            campaigns_in_turn: true,
+            may_crash: vec![1],
+            ..Self::new(3, 2, 3).with_candidates(&[0, 1]).crashing(2)
+        }
+    }
+
     /// Returns whether `process` may campaign in `term`.
     pub fn may_campaign_in(&self, process: u8, term: u8) -> bool {
         let position = (1..).zip(&self.candidates).find(|(_, candidate)| **candidate == process);
@@ -187,6 +205,12 @@ impl Setup {
         self.mutation == Some(mutation)
     }
 
+    /// Returns whether a process can have stored a longer lease than it is configured with.
+    pub fn has_different_leases(&self) -> bool {
+        let longest = self.longest_lease();
+        self.lease.iter().chain(&self.new_leases).any(|&lease| lease < longest)
+    }
+
     /// Returns the fixed voter set.
     pub fn voter_set(&self) -> VoterSet {
         voter_set(0..self.voters)
@@ -194,13 +218,20 @@ impl Setup {
 
     /// Returns the longest lease of any process, in ticks.
     pub fn longest_lease(&self) -> u8 {
-        self.lease.iter().copied().max().unwrap_or(0)
+        self.lease.iter().chain(&self.new_leases).copied().max().unwrap_or(0)
     }
 
-    /// Returns the longest promise that `process` allows for, in ticks.
-    pub fn max_lease(&self, process: u8) -> u8 {
-        let forgets_others = self.is(Mutation::OwnLeaseAbstained);
-        if forgets_others { self.lease[usize::from(process)] } else { self.longest_lease() }
+    /// Returns every way in which a process that was configured with `lease` may restart, each with
+    /// its next lease.
+    pub fn restarts_from(&self, lease: u8) -> Vec<(Restart, u8)> {
+        let mut leases = vec![lease];
+        leases.extend(self.new_leases.iter().filter(|&&new| new != lease));
+
+        let mut restarts = Vec::new();
+        for &kind in &self.restarts {
+            restarts.extend(leases.iter().map(|&lease| (kind, lease)));
+        }
+        restarts
     }
 
     /// Returns the names of the other voters.

@@ -26,6 +26,8 @@ pub struct Voter {
     pub core: Option<Core>,
     /// The nonce of the current or most recent process.
     pub nonce: u8,
+    /// The lease with which that process is configured, in ticks.
+    pub lease: u8,
     /// The durable record.
     pub disk: VoteRecord,
     /// The promise file.
@@ -51,7 +53,7 @@ fn first_record(setup: &Setup, process: u8) -> VoteRecord {
     let me = setup.names[usize::from(process)];
     let has_small_quorum = setup.is(Mutation::SmallQuorum);
     let voters = if has_small_quorum { voter_set(me..=me) } else { setup.voter_set() };
-    let record = VoteRecord::new(duration(setup.max_lease(process)));
+    let record = VoteRecord::new(duration(setup.lease[usize::from(process)]));
     VoteRecord { voters: Arc::new(voters), ..record }
 }
 
@@ -59,6 +61,7 @@ fn new_core(
     setup: &Setup,
     process: u8,
     nonce: u8,
+    lease: u8,
     record: VoteRecord,
     promise: RestoredPromise,
     may_release: bool,
@@ -66,13 +69,11 @@ fn new_core(
     let rules = CoreConfig {
         me: id(setup.names[usize::from(process)]),
         nonce: nonce.into(),
-        max_lease: duration(setup.max_lease(process)),
+        max_lease: duration(lease),
         drift_ppm: if setup.is(Mutation::NoDriftMargin) { 0 } else { setup.drift_ppm },
     };
     let restored = Restored { store: 1, record: Some(record), promise, may_release };
-    let mut core = Core::new(rules, restored);
-    core.set_lease_duration(duration(setup.lease[usize::from(process)]));
-    core
+    Core::new(rules, restored)
 }
 
 impl Voter {
@@ -81,10 +82,12 @@ impl Voter {
         let is_duplicate_name =
             setup.names[..usize::from(process)].contains(&setup.names[usize::from(process)]);
         let nonce = if is_duplicate_name { 11 } else { 1 };
+        let lease = setup.lease[usize::from(process)];
         let (disk, file) = (first_record(setup, process), RestoredPromise::Exact(None));
         Self {
-            core: Some(new_core(setup, process, nonce, disk.clone(), file, true)),
+            core: Some(new_core(setup, process, nonce, lease, disk.clone(), file, true)),
             nonce,
+            lease,
             disk,
             promise_file: file,
             crashed: false,
@@ -121,8 +124,10 @@ impl Voter {
         self.last_request_id = 0;
     }
 
-    pub fn restart(&mut self, setup: &Setup, process: u8, kind: Restart) {
+    /// Starts a new process that is configured with `lease`.
+    pub fn restart(&mut self, setup: &Setup, process: u8, kind: Restart, lease: u8) {
         self.crashed = false;
+        self.lease = lease;
         self.nonce += 1;
         if kind == Restart::Unproven {
             self.promise_file = RestoredPromise::Unknown { last_possible: NOW };
@@ -133,15 +138,13 @@ impl Voter {
         }
         let mut record = self.disk.clone();
         match setup.mutation {
-            Some(Mutation::OwnLeaseAbstained) => {
-                record.longest_lease = duration(setup.max_lease(process));
-            }
+            Some(Mutation::OwnLeaseAbstained) => record.longest_lease = duration(lease),
             Some(Mutation::AbstainerAcknowledgesLower) => record.term = 0,
             _ => {}
         }
         let may_release = kind == Restart::Proven;
-        self.core =
-            Some(new_core(setup, process, self.nonce, record, self.promise_file, may_release));
+        let promise = self.promise_file;
+        self.core = Some(new_core(setup, process, self.nonce, lease, record, promise, may_release));
         if setup.halts_after_abstention() {
             // The mutation has no effect once the abstention is over.
             self.halt_after_abstention();
@@ -160,7 +163,7 @@ impl Voter {
     /// Returns the core of a second process that starts from a copy of the store and trusts it.
     pub fn copied(&self, setup: &Setup, process: u8) -> Core {
         let promise = RestoredPromise::Unknown { last_possible: NOW };
-        new_core(setup, process, self.nonce + 50, self.disk.clone(), promise, true)
+        new_core(setup, process, self.nonce + 50, self.lease, self.disk.clone(), promise, true)
     }
 
     /// Cancels its promise to another process, in violation of the protocol.
@@ -176,23 +179,26 @@ impl Voter {
         core.release(NOW, promise.to, &release);
     }
 
-    /// Returns the state after a crash while handling `packet`, in which only the record or only
-    /// the promise reached the disk and nothing was sent. Returns `None` unless the packet causes
-    /// both writes.
+    /// Returns the state after a crash while handling `copies` of `packet`, in which only the record
+    /// or only the promise reached the disk and nothing was sent. Returns `None` unless the packets
+    /// cause both writes.
     pub fn torn(
         &self,
         setup: &Setup,
         process: u8,
         packet: Packet,
+        copies: u8,
         torn: LostWrites,
     ) -> Option<Self> {
         let mut voter = self.clone();
         voter.core.as_mut()?.expire(NOW);
-        voter.receive(setup, process, packet, &mut Effects::default());
         let mut writes = Vec::new();
-        while let Some(output) = voter.core.as_mut().and_then(Core::poll_output) {
-            if let Output::Persist { write_id, write } = output {
-                writes.push((write_id, write));
+        for _ in 0..copies {
+            voter.receive(setup, process, packet, &mut Effects::default());
+            while let Some(output) = voter.core.as_mut().and_then(Core::poll_output) {
+                if let Output::Persist { write_id, write } = output {
+                    writes.push((write_id, write));
+                }
             }
         }
         let records =
@@ -218,7 +224,7 @@ impl Voter {
             *term = u8::try_from(promise.term).expect("too many terms for the model");
         }
         if setup.is(Mutation::OwnLeasePromised) {
-            body = body.with_lease(setup.lease[usize::from(process)]);
+            body = body.with_lease(self.lease);
         }
         if setup.is(Mutation::LeaseFromLastSend) && body.is_reply() {
             body = body.with_request_id(self.last_request_id);
@@ -261,7 +267,11 @@ impl Voter {
                 core.on_vote_reply(NOW, from, &reply);
             }
             Message::Heartbeat(request) => {
-                let _ = core.acknowledge(NOW, from, nonce, &request, PRIORITY);
+                let granted = core.acknowledge(NOW, from, nonce, &request, PRIORITY).is_ok();
+                let is_short = matches!(body, Body::Heartbeat { lease, .. } if lease <= self.lease);
+                if granted && is_short && setup.is(Mutation::LongestLeaseIgnoresEarlierPromise) {
+                    self.disk.longest_lease = duration(self.lease);
+                }
             }
             Message::HeartbeatReply(reply) => {
                 core.on_heartbeat_reply(from, &reply);
