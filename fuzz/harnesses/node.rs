@@ -121,6 +121,8 @@ struct Oracle {
     released: BTreeSet<u64>,
     /// The node must not vote before this instant.
     abstains_until: Instant,
+    /// A promise that the node had forgotten at its start may last until this instant.
+    forgotten_until: Instant,
     stopped_at: Option<Instant>,
     /// The deadline for stopping the node's leader work.
     work_deadline: Instant,
@@ -232,7 +234,7 @@ fn restored(bytes: &mut Bytes<'_>, voters: &Arc<VoterSet>, now: Instant) -> Rest
 }
 
 /// The situations that the corpus must reach, in sorted order.
-pub(crate) const COVERAGE_POINTS: [&str; 13] = [
+pub(crate) const COVERAGE_POINTS: [&str; 14] = [
     "abstained",
     "acknowledged",
     "asked to stop its work",
@@ -243,6 +245,7 @@ pub(crate) const COVERAGE_POINTS: [&str; 13] = [
     "learned of other voters",
     "led",
     "lost leadership",
+    "lowered its longest lease",
     "raised its term while leading",
     "store failed",
     "voted for another",
@@ -369,6 +372,7 @@ impl Oracle {
             requests: BTreeMap::new(),
             released: BTreeSet::new(),
             abstains_until,
+            forgotten_until: abstains_until,
             stopped_at: None,
             work_deadline: Instant::ZERO,
             was_leader: false,
@@ -662,9 +666,9 @@ impl Oracle {
             // A node that rescues the cluster without being a voter takes a new store ID.
             self.store = *store;
             self.check_voters(record);
+            self.check_longest_lease(record);
             let old = &self.written;
             assert!(record.term >= old.term, "the term falls from {} to {}", old.term, record.term);
-            assert!(record.longest_lease >= old.longest_lease, "the longest lease is forgotten");
             assert!(
                 record.term > old.term
                     || record.voted_for == old.voted_for && record.nonce == old.nonce,
@@ -686,6 +690,23 @@ impl Oracle {
             self.abstains_until = Instant::ZERO;
         }
         self.pending.push_back((write_id, write));
+    }
+
+    /// Checks that the longest lease falls only to a value that still covers every promise.
+    fn check_longest_lease(&mut self, record: &VoteRecord) {
+        if record.longest_lease >= self.written.longest_lease {
+            return;
+        }
+        assert_eq!(record.longest_lease, LEASE, "it may fall only to the configured maximum");
+        assert!(self.now >= self.forgotten_until, "it falls during a forgotten promise");
+
+        let covered_until = self.now + record.longest_lease;
+        assert!(self.abstains_until <= covered_until, "it no longer covers the abstention");
+        for request in &self.received {
+            let is_promised = request.granted_at.is_some() && !request.released;
+            assert!(!is_promised || request.until() <= covered_until, "it omits {request:?}");
+        }
+        self.reached.insert("lowered its longest lease");
     }
 
     /// Returns whether the promise was given to a leader rather than a candidate.

@@ -68,6 +68,8 @@ pub struct Exploration {
     pub has_failover: bool,
     /// Whether some leader still led after a tick.
     pub leader_survived_tick: bool,
+    /// Whether some voter lowered its stored longest lease.
+    pub longest_lease_fell: bool,
 }
 
 pub struct Explorer {
@@ -463,6 +465,7 @@ impl Explorer {
             has_leader: false,
             has_failover: false,
             leader_survived_tick: false,
+            longest_lease_fell: false,
         };
         while !frontier.is_empty() && result.depth < max_depth {
             result.depth += 1;
@@ -515,6 +518,7 @@ impl Explorer {
         }
         result.states = seen.len();
         result.is_exhausted = frontier.is_empty();
+        result.longest_lease_fell = self.locals.longest_lease_fell;
         result
     }
 }

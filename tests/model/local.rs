@@ -91,6 +91,8 @@ pub struct Locals {
     interned: HashMap<Arc<Voter>, Local>,
     steps: HashMap<(u8, Local, Input, bool), Option<Arc<Outcome>>>,
     renamed: HashMap<(Local, usize), Local>,
+    /// Whether any step so far has lowered the longest lease on a voter's disk.
+    pub longest_lease_fell: bool,
 }
 
 impl Locals {
@@ -102,6 +104,7 @@ impl Locals {
             interned: HashMap::new(),
             steps: HashMap::new(),
             renamed: HashMap::new(),
+            longest_lease_fell: false,
         }
     }
 
@@ -177,6 +180,7 @@ impl Locals {
             .map(|request_id| (request_id, request_id))
             .collect();
         let term = voter.leading_term();
+        let longest_lease = voter.disk.longest_lease;
         if let Input::Tick(ticks) = input {
             new_ids = compose(&new_ids, &voter.normalise(&setup, ticks, &|name| name));
         }
@@ -256,6 +260,7 @@ impl Locals {
             Input::Forget => {}
         }
         voter.execute_outputs(&setup, process, &mut effects);
+        self.longest_lease_fell |= voter.disk.longest_lease < longest_lease;
         if voter.core.is_none() {
             new_ids.clear();
         }

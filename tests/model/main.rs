@@ -218,9 +218,11 @@ fn exhaustive_two_terms_one_crash_leases_of_two_lengths() {
     exhaust_with_failover("two terms, a crash, two lengths", setup);
 }
 
-/// Like [`exhaust_with_failover`], for processes with different maximum leases.
+/// Like [`exhaust_with_failover`], and also asserts that some voter lowers its stored longest lease.
 fn exhaust_with_different_leases(name: &str, setup: Setup) {
-    exhaust_with_failover(name, setup);
+    let result = exhaust(name, setup);
+    assert!(result.has_failover, "{name}: no leader was ever replaced");
+    assert!(result.longest_lease_fell, "{name}: no stored longest lease ever fell");
 }
 
 #[test]

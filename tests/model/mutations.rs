@@ -72,6 +72,12 @@ fn mutation_longest_lease_falls_during_a_longer_promise() {
 }
 
 #[test]
+fn mutation_longest_lease_falls_before_the_promise_file_is_written() {
+    let mutation = Mutation::LongestLeaseIgnoresPromiseFile;
+    counterexample(Setup::reconfigured_follower().with_mutation(mutation));
+}
+
+#[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_abstaining_voter_acknowledges_lower_terms() {
     let mutated = five_voters(reboot()).with_mutation(Mutation::AbstainerAcknowledgesLower);

@@ -32,6 +32,9 @@ pub enum Mutation {
     OwnLeaseAbstained,
     /// The stored longest lease falls at a short heartbeat, although an earlier promise lasts longer.
     LongestLeaseIgnoresEarlierPromise,
+    /// The stored longest lease may fall as soon as a forgotten promise has been folded into a new
+    /// one, although the promise file may not have that one yet.
+    LongestLeaseIgnoresPromiseFile,
     /// A lease is measured from the arrival of a reply.
     LeaseFromArrival,
     /// A lease is measured from the latest request, whichever one was acknowledged.

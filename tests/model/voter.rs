@@ -179,6 +179,19 @@ impl Voter {
         core.release(NOW, promise.to, &release);
     }
 
+    /// Replaces the core with one that has the same record and promise, but does not know that it
+    /// started without a promise file.
+    fn trust_folded_promise(&mut self, setup: &Setup, process: u8) {
+        let Some(core) = &self.core else { return };
+        let Some(promise) = core.promise(NOW) else { return };
+        let has_longer_lease = core.record().longest_lease > duration(self.lease);
+        if has_longer_lease && promise.to != id(setup.names[usize::from(process)]) {
+            let record = core.record().clone();
+            let file = RestoredPromise::Exact(Some(promise));
+            self.core = Some(new_core(setup, process, self.nonce, self.lease, record, file, false));
+        }
+    }
+
     /// Returns the state after a crash while handling `copies` of `packet`, in which only the record
     /// or only the promise reached the disk and nothing was sent. Returns `None` unless the packets
     /// cause both writes.
@@ -236,6 +249,9 @@ impl Voter {
             || ((is_vote_request || is_heartbeat) && setup.is(Mutation::ShortenedPromise))
         {
             self.forget_promise(me);
+        }
+        if is_heartbeat && setup.is(Mutation::LongestLeaseIgnoresPromiseFile) {
+            self.trust_folded_promise(setup, process);
         }
         let last_request_id = self.last_request_id;
         let Some(core) = &mut self.core else { return };

@@ -43,8 +43,8 @@ pub struct Params {
     /// Whether even a leader without work requests the longest lease if it reaches other voters over
     /// Tailscale.
     pub long_lease_on_tailscale: bool,
-    /// The longest lease that any leader may request. Must be the same on every node, because a
-    /// forgotten promise is assumed to be this long.
+    /// The longest lease that any leader may request. A forgotten promise is assumed to be at least
+    /// this long.
     pub max_lease: Duration,
     /// The timeout for one election round.
     pub election_timeout: Duration,

@@ -60,12 +60,15 @@ impl Core {
 
         let record = &mut self.record;
         (record.term, record.voted_for, record.nonce) = (term, Some(me), nonce);
-        self.renew_own_promise(now, term);
+        let promised_until = self.renew_own_promise(now, term);
+        self.record.longest_lease =
+            self.longest_lease_after(now, self.lease_duration, promised_until);
         self.write_record();
         Some(term)
     }
 
-    fn renew_own_promise(&mut self, now: Instant, term: u64) {
+    /// Extends this node's promise to itself, and returns when it expires.
+    fn renew_own_promise(&mut self, now: Instant, term: u64) -> Instant {
         let until = self
             .promise
             .map_or(Instant::ZERO, |promise| promise.until)
@@ -73,6 +76,7 @@ impl Core {
         let (to, nonce) = (self.config.me, self.config.nonce);
         self.promise = Some(Promise { to, nonce, term, until });
         self.past_promises.record(PastPromise { to, nonce, term, made_at: now });
+        until
     }
 
     /// Sends a vote request to the voters in `recipients`. A sole voter wins immediately.

@@ -16,6 +16,8 @@
 //! - I2, I3: While a promise is in effect, the voter neither votes for nor acknowledges any other
 //!   process, whatever the term. A lease starts when the request is sent, and a promise when
 //!   it is received.
+//! - I3: The stored longest lease covers the rest of every promise that has been sent, so a voter
+//!   that forgets its promise abstains for long enough; see `Core::longest_lease_after`.
 //! - I5: A process that has released a term ignores late replies for it.
 //! - I14: Once a majority has stored a stop of the leader's work, every later leader has it, until
 //!   one proposes a start; see `work_stop`.
@@ -58,7 +60,7 @@ pub struct CoreConfig {
     pub me: NodeId,
     pub nonce: u64,
     /// The maximum lease duration. A promise whose record was lost, for example in a reboot, is
-    /// assumed to last this long.
+    /// assumed to last at least this long.
     pub max_lease: Duration,
     /// The maximum clock drift, in parts per million.
     pub drift_ppm: u32,
@@ -143,6 +145,9 @@ pub struct Core {
     /// The latest time at which a forgotten promise could have been made; `None` if nothing is
     /// forgotten.
     forgotten_before: Option<Instant>,
+    /// The stored longest lease must not fall before this time, at which a promise that was
+    /// forgotten at the start has certainly expired.
+    keeps_longest_lease_until: Option<Instant>,
     role: Role,
     /// The duration of the promises that this node currently requests.
     lease_duration: Duration,
@@ -178,6 +183,11 @@ impl Core {
             }
         };
 
+        let mut keeps_longest_lease_until = None;
+        if record.longest_lease > config.max_lease {
+            keeps_longest_lease_until = forgotten_before.map(|at| at + record.longest_lease);
+        }
+
         let first_request_id = config.nonce & 0xffff_ffff;
         let is_max_lease_longer = config.max_lease > record.longest_lease;
         let (nonce, term) = (record.nonce, record.term);
@@ -193,6 +203,7 @@ impl Core {
             promise,
             past_promises: PastPromises::default(),
             forgotten_before,
+            keeps_longest_lease_until,
             role: Role::Follower,
             lease_duration: config.max_lease,
             in_flight: InFlight::default(),
@@ -372,6 +383,31 @@ impl Core {
         let write = Write::Record { record: self.record.clone(), store: self.store_id() };
         self.record_write = Some(self.write(write));
         self.is_writing = true;
+    }
+
+    /// Returns the longest lease to store after a request for `lease` has extended this node's
+    /// promise to `promised_until`.
+    ///
+    /// The value falls back to the configured maximum once that covers the rest of the promise.
+    /// Uptime would not be a safe test, because a leader with another configuration can renew
+    /// longer promises indefinitely.
+    fn longest_lease_after(
+        &self,
+        now: Instant,
+        lease: Duration,
+        promised_until: Instant,
+    ) -> Duration {
+        let is_covered = promised_until <= now + self.config.max_lease;
+        // A forgotten promise must have expired, even if it has been folded into the current one.
+        // The record can reach the disk before the promise file does. The next process would then
+        // measure the lower value from the start of the old abstention, and vote too early.
+        let is_kept = self.keeps_longest_lease_until.is_some_and(|until| now < until);
+
+        if is_covered && !is_kept {
+            self.config.max_lease
+        } else {
+            self.record.longest_lease.max(lease)
+        }
     }
 
     /// Persists whether this node is drained.

@@ -28,6 +28,8 @@ impl Core {
         self.past_promises = PastPromises::default();
         self.forgotten_before =
             self.forgotten_before.filter(|_| abstains).map(|at| renaming.instant(at));
+        let kept_until = self.keeps_longest_lease_until.filter(|&until| renaming.now < until);
+        self.keeps_longest_lease_until = kept_until.map(|until| renaming.instant(until));
 
         let normalise = |candidacy: &mut Candidacy| candidacy.tally.normalise(renaming);
         match &mut self.role {

@@ -181,7 +181,6 @@ impl Core {
         voters: Option<&Arc<VoterSet>>,
     ) -> u64 {
         let PromiseRequest { to, nonce, term, lease } = request;
-        let longest_lease = self.record.longest_lease.max(lease);
         let is_new_term = term > self.record.term;
         assert!(term >= self.record.term, "I4: the term must never decrease");
         debug_assert!(
@@ -189,20 +188,6 @@ impl Core {
             "I2: a promise to another process is still in effect"
         );
         debug_assert!(matches!(self.role, Role::Follower), "I3: only a follower makes promises");
-
-        let own_set = &self.record.voters;
-        let voters = voters.filter(|new| new.id > own_set.id && new.is_same_cluster(own_set));
-        if is_new_term || longest_lease > self.record.longest_lease || voters.is_some() {
-            if is_new_term {
-                let record = &mut self.record;
-                (record.term, record.voted_for, record.nonce) = (term, Some(to), nonce);
-            }
-            self.record.longest_lease = longest_lease;
-            if let Some(voters) = voters {
-                self.adopt_voters(voters);
-            }
-            self.write_record();
-        }
 
         // Fold any forgotten promise into this one. The leader was elected by a quorum that had no
         // other promises and will not vote in a lower term, so a forgotten promise to another node
@@ -219,6 +204,21 @@ impl Core {
             self.promise(now).is_none_or(|previous| previous.until <= until),
             "I2: renewing a promise must not shorten it"
         );
+
+        let longest_lease = self.longest_lease_after(now, lease, until);
+        let own_set = &self.record.voters;
+        let voters = voters.filter(|new| new.id > own_set.id && new.is_same_cluster(own_set));
+        if is_new_term || longest_lease != self.record.longest_lease || voters.is_some() {
+            if is_new_term {
+                let record = &mut self.record;
+                (record.term, record.voted_for, record.nonce) = (term, Some(to), nonce);
+            }
+            self.record.longest_lease = longest_lease;
+            if let Some(voters) = voters {
+                self.adopt_voters(voters);
+            }
+            self.write_record();
+        }
 
         self.promise = Some(promise);
         self.past_promises.record(PastPromise { to, nonce, term, made_at: now });
