@@ -67,6 +67,10 @@ Example, in /etc/cron.d/nightly on every machine:
   PATH=/usr/local/bin:/usr/bin:/bin
   0 3 * * *  root  ringrift-p2p once nightly -- /usr/local/bin/nightly
 
+The shell runs the rest of the line on every machine, so `| gzip > FILE` after the command destroys a shared backup. Put \
+pipes, redirections and && inside the job, with a script or with:
+  ringrift-p2p once backup -- bash -o pipefail -c 'dump | gzip > FILE'
+
 A run is finished when the command exits on its own, with any status. A run that is interrupted (by a signal to `once`, a \
 shutdown, or the loss of the lock) or cannot start goes to another machine that is waiting. `ringrift-p2p jobs` shows the \
 recorded runs.
