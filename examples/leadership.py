@@ -222,7 +222,13 @@ class _Connection(http.client.HTTPConnection):
         name = _socket_name(self.host, int(self.port))
         if name is None:
             return False
-        unix, credentials = socket.socket(socket.AF_UNIX), struct.Struct("iII")
+        try:
+            unix = socket.socket(socket.AF_UNIX)
+        except OSError:
+            # A sandbox may forbid Unix sockets, as systemd's RestrictAddressFamilies= does.
+            return False
+
+        credentials = struct.Struct("iII")
         with contextlib.suppress(OSError):
             unix.settimeout(self.timeout)
             unix.connect(name)
@@ -287,19 +293,26 @@ class _Connection(http.client.HTTPConnection):
 
 
 class Leadership:
-    """Tracks in a background thread whether the node on this machine is the leader."""
+    """Tracks in a background thread whether the node on this machine is the leader.
+
+    Create it after any fork, because a child does not inherit the thread. All processes on the leader get the same
+    token.
+    """
 
     def __init__(self, host: str = "localhost", port: int = 8770) -> None:
         self._connection = _Connection(host, port)
         self._lease: tuple[int | None, float] = (None, 0.0)  # the token and its deadline
         self._changed = threading.Condition()
+        self._pid = os.getpid()
         threading.Thread(target=self._follow, name="leadership", daemon=True).start()
 
     def token(self) -> int | None:
         """Returns the fencing token while this machine is the leader, otherwise None. Never blocks.
 
-        Every later leader has a higher token.
+        Every later leader has a higher token. At a planned handover, a busy program can still get the old token after
+        the next leader has started.
         """
+        self._warn_if_forked()
         token, deadline = self._lease
         return token if _now() < deadline else None
 
@@ -314,6 +327,14 @@ class Leadership:
                     return token
                 # A lease can expire without a notification.
                 self._changed.wait(remaining if leads else min(remaining, 0.05))
+
+    def _warn_if_forked(self) -> None:
+        # Raising would break a short-lived child, for which the inherited lease suffices. A new thread would break a
+        # child that must stay single-threaded, such as one that calls unshare(2).
+        pid = os.getpid()
+        if pid != self._pid:
+            self._pid = pid
+            _log.warning("this Leadership was created before a fork and is no longer updated; create it after the fork")
 
     def _set(self, token: int | None, deadline: float) -> None:
         with self._changed:
@@ -405,11 +426,12 @@ class Lock:
         attempt = self._attempt
         return None if attempt is None else attempt.token()
 
-    def acquire(self) -> None:
-        """Blocks until the lock is acquired. The class documentation lists the exceptions."""
+    def acquire(self) -> bool:
+        """Blocks until the lock is acquired, and returns True. The class documentation lists the exceptions."""
         attempt = _Attempt(self._name, self._host, self._port, self._ttl, self._grace)
         attempt.acquire(self._wait)
         self._attempt = attempt
+        return True
 
     def release(self) -> None:
         """Releases the lock. Does nothing if it has not been acquired.

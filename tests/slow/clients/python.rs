@@ -3,7 +3,8 @@
 use rustix::process::Signal;
 
 use super::{ALL, five_voters};
-use support::cluster::Cluster;
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::documents::file;
 use support::harness::needs;
 use support::process::Process;
 use support::{NAMES, wait_for};
@@ -56,4 +57,36 @@ fn python_client_tracks_leadership() {
     wait_for("the client to notice the crash", || {
         token(&clients[third_leader]).is_none().then_some(())
     });
+}
+
+#[test]
+fn forked_leadership_warns_once_and_starts_no_thread() {
+    const SCRIPT: &str = r#"
+import os, sys, threading
+from leadership import Leadership
+leadership = Leadership()
+token = leadership.wait()
+if os.fork() == 0:
+    print("child", file=sys.stderr)
+    assert leadership.token() == token and leadership.wait() == token
+    assert threading.active_count() == 1
+    os._exit(0)
+assert os.wait()[1] == 0
+print("parent", file=sys.stderr)
+assert leadership.token() == token
+"#;
+    needs(&["python3"]);
+    let mut cluster = on_loopback(1, Timing::LONG);
+    cluster.start_all();
+    cluster.wait_agreed(&[0]);
+
+    let mut command = cluster.net(0).command("python3");
+    // Python 3.12 and later have their own warning about a fork with threads.
+    command.args(["-B", "-W", "ignore", "-c", SCRIPT]).env("PYTHONPATH", file("examples"));
+    let mut program = Process::start(command, cluster.dir.path(), "python");
+    assert!(program.wait().success(), "{}", program.log());
+
+    let log = program.log();
+    let lines: Vec<&str> = log.lines().collect();
+    assert!(matches!(lines[..], ["child", warning, "parent"] if warning.contains("fork")), "{log}");
 }

@@ -4,6 +4,7 @@ python_lock.rs runs this file in a network namespace of its own.
 """
 
 import contextlib
+import errno
 import http.server
 import json
 import os
@@ -199,6 +200,23 @@ class Protocol(unittest.TestCase):
             wait_until(lambda: not any(thread.name == "lock x" for thread in threading.enumerate()))
             self.assertIsNone(lock.token())
             self.assertEqual(len(requests), 2)
+
+    def test_acquire_returns_true(self) -> None:
+        with node(lambda *_: grant(15)) as (port, _):
+            lock = Lock("x", port=port)
+            self.assertIs(lock.acquire(), True)
+            lock.release()
+
+    def test_tcp_is_used_where_unix_sockets_are_forbidden(self) -> None:
+        class RestrictedSocket(socket.socket):
+            def __init__(self, family: int = socket.AF_INET, *args: int, **kwargs: int) -> None:
+                if family == socket.AF_UNIX:
+                    raise OSError(errno.EAFNOSUPPORT, os.strerror(errno.EAFNOSUPPORT))
+                super().__init__(family, *args, **kwargs)
+
+        with node(lambda *_: grant(15)) as (port, _), unittest.mock.patch("socket.socket", RestrictedSocket):
+            with Lock("x", port=port) as lock:
+                self.assertEqual(lock.token(), 7)
 
     def test_forked_child_does_not_release(self):
         with node(lambda *_: grant(15)) as (port, requests), Lock("x", port=port) as lock:
