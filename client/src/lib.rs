@@ -14,9 +14,14 @@
 //! use ringrift_client::{LOCAL, Leadership};
 //!
 //! let leadership = Leadership::attach(LOCAL)?;
-//! if let Some(token) = leadership.token() {
-//!     println!("this machine is the leader, with fencing token {token}");
-//! }
+//! // Even on the leader, there is no token until the node has responded.
+//! let token = loop {
+//!     if let Some(token) = leadership.token() {
+//!         break token;
+//!     }
+//!     std::thread::sleep(std::time::Duration::from_millis(100));
+//! };
+//! println!("this machine is the leader, with fencing token {token}");
 //! # Ok::<(), std::io::Error>(())
 //! ```
 

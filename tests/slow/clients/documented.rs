@@ -1,11 +1,12 @@
 //! Runs every command in `docs/programs.md` as written.
 
+use core::time::Duration;
 use std::path::Path;
 use std::process::{Output, Stdio};
 
 use super::{ALL, five_voters};
-use support::cluster::Cluster;
-use support::documents::Markdown;
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::documents::{Markdown, text};
 use support::harness::{needs, skip_for_lack_of};
 use support::net::Net;
 use support::process::Process;
@@ -18,8 +19,8 @@ type Check = fn(&Cluster, &str);
 const CHECKS: [(&str, Check); 9] = [
     ("pip install .", check_python_project_exists),
     ("sudo systemctl enable --now ringrift-address@10.0.0.100", check_unit_exists),
-    ("curl -fsS http://localhost:8770/leader", check_leader_route),
-    ("curl -sI http://localhost:8770/leader | grep -i '^x-'", check_leader_headers),
+    ("curl -fsS --noproxy '*' http://localhost:8770/leader", check_leader_route),
+    ("curl -sI --noproxy '*' http://localhost:8770/leader | grep -i '^x-'", check_leader_headers),
     ("curl -s http://localhost:8770/leader | jq -r '.address'", check_leader_address),
     ("curl -s 'http://localhost:8770/leader?wait=30s&after=7'", check_long_poll),
     ("curl -sN http://localhost:8770/events", check_event_stream),
@@ -44,6 +45,35 @@ fn documented_commands_work() {
         let Some((_, check)) = entry else { panic!("no check for the command {command:?}") };
         check(&cluster, &command);
     }
+}
+
+/// A node without a leader still reports a term, but a long poll with that term returns at once.
+#[test]
+fn documented_long_poll_waits_while_there_is_no_leader() {
+    needs(&["curl"]);
+    let mut cluster = on_loopback(3, Timing::SHORT);
+    cluster.start_all();
+    cluster.wait_agreed(&[0, 1, 2]);
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.wait_leaderless(&[0]);
+
+    let last_term = cluster.status(0).number("term").to_string();
+    let has_exception = text("docs/programs.md").contains("with 0 if `leader_id` was null");
+    let after = if has_exception { "0" } else { &last_term };
+    let command = Markdown::read("docs/programs.md").block_with("sh", "after=7");
+    let mut bash = cluster.net(0).command("bash");
+    bash.args(["-c", &format!("exec {}", command.replace("after=7", &format!("after={after}")))]);
+    let mut poll = Process::start(bash, cluster.dir.path(), "curl");
+    assert!(
+        poll.wait_timeout(Duration::from_secs(1)).is_none(),
+        "a loop would spin: {}",
+        poll.out()
+    );
+
+    cluster.start(1);
+    assert!(poll.wait().success(), "{}", poll.log());
+    assert!(poll.out().contains("\"leader_id\":\""), "{}", poll.out());
 }
 
 /// Runs a command on the voters' host, in the project directory.
@@ -81,8 +111,13 @@ fn check_python_project_exists(_: &Cluster, _: &str) {
     assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join("pyproject.toml").exists());
 }
 
+/// Gives a command a proxy that it must bypass, because a proxy would ask its own machine's node.
+fn with_proxy(command: &str) -> String {
+    format!("unset no_proxy NO_PROXY; export http_proxy=http://127.0.0.1:1; {command}")
+}
+
 fn check_leader_route(cluster: &Cluster, command: &str) {
-    wait_output(cluster, command, |leader, term, output, text| match leader {
+    wait_output(cluster, &with_proxy(command), |leader, term, output, text| match leader {
         0 => output.status.code() == Some(0) && text.contains(&format!("\"term\":{term}")),
         // `localhost` is the first voter. As a follower it responds with an error, so `curl -f`
         // exits with status 22 and prints nothing.
@@ -91,7 +126,7 @@ fn check_leader_route(cluster: &Cluster, command: &str) {
 }
 
 fn check_leader_headers(cluster: &Cluster, command: &str) {
-    wait_output(cluster, command, |leader, term, _, text| {
+    wait_output(cluster, &with_proxy(command), |leader, term, _, text| {
         let has_header =
             |line: &str| text.lines().any(|header| header.trim_end().eq_ignore_ascii_case(line));
         let has_lease_headers = has_header(&format!("x-leader-term: {term}"))

@@ -3,6 +3,7 @@
 use core::time::Duration;
 use rustix::process::Signal;
 use std::fs;
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
 use std::time::Instant;
 
@@ -10,7 +11,7 @@ use support::cluster::{Cluster, Timing, on_loopback};
 use support::documents::{Markdown, file, text};
 use support::harness::{needs, needs_root};
 use support::net::Net;
-use support::network::Network;
+use support::network::{Links, Network};
 use support::process::Process;
 use support::{NAMES, poll_until, wait_for};
 
@@ -245,6 +246,78 @@ fn distrusts_the_socket_of_another_user() {
 fn follows_the_protocol() {
     let script = file("tests/slow/clients/python_protocol.py");
     assert_succeeds(python(&Net::new(&[])).arg(script).arg("Protocol"));
+}
+
+/// The functions that the manual's example calls. They print what they would write to storage.
+const TRAINER: &str = r#"
+import os, signal, sys, time
+import leadership
+sys.modules["ringrift_client"] = leadership
+
+def do_some_work(token: int) -> None:
+    print("work", token, flush=True)
+    time.sleep(0.05)
+
+def save_checkpoint(token: "int | None" = None) -> None:
+    os.kill(os.getpid(), signal.SIGTERM)  # a repeated signal must not abort the save
+    print("checkpoint", token, flush=True)
+"#;
+
+/// Runs the manual's example, with a TTL that is short enough to wait for.
+fn start_documented_example(cluster: &Cluster, node: usize, name: &str) -> Process {
+    let example = Markdown::read("docs/programs.md").block_with("python", "with Lock(");
+    let shortened = example.replace("ttl=120, grace=30", "ttl=6, grace=1");
+    assert_ne!(shortened, example, "the example has another TTL");
+
+    let mut command = python(cluster.net(node));
+    command.args(["-c", &format!("{TRAINER}{shortened}")]);
+    Process::start(command, cluster.dir.path(), name)
+}
+
+#[track_caller]
+fn wait_working(trainer: &Process) -> u64 {
+    wait_for("the first unit of work", || {
+        assert!(!trainer.log().contains("Traceback"), "{}", trainer.log());
+        trainer.out().strip_prefix("work ")?.split_once('\n')?.0.parse().ok()
+    })
+}
+
+#[track_caller]
+fn assert_exits_with_checkpoint(trainer: &mut Process, token: u64) {
+    let status = trainer.wait();
+    assert!(status.success(), "{status}: {}", trainer.log());
+    assert_eq!(trainer.out().lines().last(), Some(format!("checkpoint {token}").as_str()));
+}
+
+#[test]
+fn documented_example_saves_with_its_token_after_a_partition_and_at_sigterm() {
+    let network = Network::new(3);
+    let mut cluster = network.cluster(Timing::STEADY);
+    cluster.start_all();
+    cluster.wait_agreed(&[0, 1, 2]);
+    cluster.transfer_to(0);
+    let read_locks = || cluster.request(0, "GET", "/locks").expect("expected a response").body;
+    let mut first = start_documented_example(&cluster, 2, "first");
+    let first_token = wait_working(&first);
+
+    // SIGTERM ends a program that is still waiting for the lock.
+    let mut waiter = start_documented_example(&cluster, 1, "waiter");
+    wait_for("the waiter", || read_locks().contains(NAMES[1]).then_some(()));
+    waiter.signal(Signal::TERM);
+    assert_eq!(waiter.wait().signal(), Some(Signal::TERM.as_raw()));
+
+    // A partitioned holder saves with its own token, which storage can tell from the successor's.
+    let mut second = start_documented_example(&cluster, 0, "second");
+    network.set(&Links::groups(&[&[0, 1], &[2]]));
+    let second_token = wait_working(&second);
+    assert!(second_token > first_token);
+    assert_exits_with_checkpoint(&mut first, first_token);
+
+    // At SIGTERM, the holder saves and then releases the lock.
+    second.signal(Signal::TERM);
+    assert_exits_with_checkpoint(&mut second, second_token);
+    let locks = read_locks();
+    assert!(!locks.contains(&second_token.to_string()), "{locks}");
 }
 
 #[test]
