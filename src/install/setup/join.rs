@@ -15,9 +15,9 @@ use std::time::Instant;
 use super::layout::{Layout, StartMethod};
 use super::options::SetupOptions;
 use super::{machine, proxy};
+use crate::config::DEFAULT_PORT;
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
-use crate::config::{DEFAULT_PORT, is_private};
 use crate::exit::{Exit, Failure};
 use crate::node_client::{HttpError, NodeUrl, block_on, failure, parse, request};
 use crate::peer::dial::Proxy;
@@ -183,28 +183,22 @@ fn send_once(
                 })?;
                 return Err(Failure::refused(refusal.error).nothing_changed());
             }
-            Err(error) => last_error = Some(unreachable_failure(&addr, ip, &error)),
+            Err(error) => last_error = Some(unreachable_failure(&addr, &error)),
         }
     }
     Err(last_error.unwrap_or_else(|| Failure::usage("the token contains no address")))
 }
 
-fn unreachable_failure(addr: &str, ip: Option<IpAddr>, error: &HttpError) -> Failure {
+fn unreachable_failure(addr: &str, error: &HttpError) -> Failure {
     let reason = match error {
         HttpError::Timeout(_) => "timed out".to_owned(),
         HttpError::Connect(error) => error.to_string(),
         other => return failure(addr, other),
     };
 
-    let may_be_nat = matches!(error, HttpError::Timeout(_)) && ip.is_some_and(is_private);
-    let advice = if may_be_nat {
-        format!(". That is a private address. {ADDRESS_HINT}")
-    } else {
-        String::new()
-    };
     Failure::unavailable(format!(
         "cannot reach {addr}: {reason}. Check that the node is running there and that its port is \
-         open for TCP and UDP{advice}"
+         open for TCP and UDP. {ADDRESS_HINT}"
     ))
     .nothing_changed()
 }

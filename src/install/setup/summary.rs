@@ -16,6 +16,7 @@ use super::options::SetupOptions;
 use super::plan::Plan;
 use super::{join_token, replace, restore, service};
 use crate::config;
+use crate::config::local::LocalNode;
 use crate::exit::Failure;
 use crate::node_client::target::local;
 use crate::terminal::Progress;
@@ -144,6 +145,11 @@ impl Waiter<'_> {
                     return Ok(cluster);
                 }
                 Err(error) if waited >= SETTLE_TIMEOUT => {
+                    if self.has_joined
+                        && let Some(advice) = unreachable_seeds_advice(layout)
+                    {
+                        return Err(Failure::unavailable(format!("{NOT_READY} {advice}")));
+                    }
                     return Err(with_diagnosis(layout, error));
                 }
                 Err(_) if waited >= next_check => {
@@ -280,6 +286,36 @@ impl ClusterState {
             self.potential_voters
         }
     }
+}
+
+/// Returns the advice for a node that has reached none of the addresses that it stored when it joined.
+/// A repeated join keeps those addresses, so only a purge replaces a wrong one.
+fn unreachable_seeds_advice(layout: &Layout) -> Option<String> {
+    let node = local(Some(&layout.config)).ok()?;
+    let (_, voters) = node.read::<VotersResponse>("/voters").ok()?;
+    let (_, status) = node.read::<StatusResponse>("/status").ok()?;
+    // A voter may repeat its join during an outage, and must never be advised to erase its votes.
+    let has_voter_set = voters.version > 0;
+    if has_voter_set || status.alive_peers > 0 {
+        return None;
+    }
+
+    let saved = LocalNode::load(&layout.config).ok()??;
+    let mut seeds = Vec::new();
+    for (name, address) in &saved.seeds {
+        seeds.push(format!("{name} at {address}"));
+    }
+    if seeds.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "This node has had no response from {}. Run `ringrift-p2p check --net` to diagnose the \
+         connection. If the address is wrong, correct it with `setup --address IP` on that machine. \
+         Repeating the join keeps the stored address, so then run {} here, and join with a new token",
+        seeds.join(" or "),
+        layout.setup_hint("--remove --purge")
+    ))
 }
 
 /// Replaces `error` with the node's most severe problem and its fix, if it reports any.

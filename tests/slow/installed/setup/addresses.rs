@@ -78,3 +78,53 @@ fn nodes_follow_a_late_network_and_a_new_address() {
         wait_advertised(&b, "10.99.0.2");
     }
 }
+
+#[test]
+fn join_that_reaches_nobody_names_the_stored_address_and_a_working_remedy() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(2);
+    // The machines share only a network that `a` does not advertise.
+    nets[0].ip("addr add 10.8.0.1/24 dev eth0");
+    nets[1].ip("-4 addr flush dev eth0");
+    nets[1].ip("addr add 10.8.0.2/24 dev eth0");
+    let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
+    let mut node_a = a.set_up("--new-cluster --address 10.99.0.1");
+    let edited_join =
+        format!("./ringrift-p2p setup {}", a.join_option().replace("10.99.0.1", "10.8.0.1"));
+    let mut node_b = b.start(&b.run_ok(&edited_join));
+    b.wait_output("curl -s localhost:8770/status", "node_id");
+
+    // Without systemd, `setup` waits for the cluster only if the node is already running.
+    let (succeeded, output) = b.run(&edited_join);
+    assert!(!succeeded, "{output}");
+    for part in ["a at 10.99.0.1:8770", "`setup --address IP`", "setup --remove --purge`"] {
+        assert!(output.contains(part), "{output}");
+    }
+
+    stop(&mut node_a);
+    let _node_a = a.set_up("--address 10.8.0.1");
+    stop(&mut node_b);
+    b.run_ok("ringrift-p2p setup --remove --purge");
+    let _node_b = b.set_up(&a.join_option());
+    b.wait_leader("a");
+}
+
+#[test]
+fn partitioned_voter_that_repeats_its_join_is_not_advised_to_purge() {
+    require_tools();
+    let (hub, nets) = bridged_hosts(3);
+    let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["a", "b", "c"][index], &nets[index]));
+    let _node_a = a.set_up("--new-cluster");
+    let join_option = a.join_option();
+    let _nodes = [&b, &c].map(|machine| machine.set_up(&join_option));
+    c.wait_output("ringrift-p2p voters", "survives 1 more failure");
+
+    hub.set_forwarding(2, false);
+    wait_for("the loss of the leader", || (!c.run("ringrift-p2p leader").0).then_some(()));
+    let (succeeded, output) = c.run(&format!("./ringrift-p2p setup {join_option}"));
+    assert!(!succeeded && output.contains("the cluster is not ready"), "{output}");
+    assert!(!output.contains("--purge"), "{output}");
+    // With a live peer, the voter set would not be the only reason to withhold that advice.
+    let status = c.run_ok("curl -s localhost:8770/status");
+    assert!(status.contains("\"alive_peers\":0"), "{status}");
+}

@@ -104,6 +104,7 @@ fn failed_join_reports_cause_and_changes_nothing() {
     let setup_output = a.run_ok("./ringrift-p2p setup --new-cluster");
     let join_line = join_command(&setup_output);
     b.assert_refused(&format!("{join_line} --dry-run"), "cannot reach 10.99.0.1:8770");
+    b.assert_refused(&format!("{join_line} --dry-run"), "`setup --address IP`");
     let _node_a = a.start(&setup_output);
     a.wait_leader("a");
 
