@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::{Config, Env, Probe};
+use super::{Config, Env, Probe, yaml};
 
 /// Where the C library searches if PATH is unset.
 const DEFAULT_PATH: &str = "/usr/local/bin:/bin:/usr/bin";
@@ -74,9 +74,38 @@ fn problem(file: &Path) -> Option<String> {
     }
 }
 
+/// Explains how to correct a command whose first item, `line`, holds both the program and arguments.
+fn unsplit_command_advice(line: &str, arguments: &[String]) -> String {
+    const RULE: &str = "the program and its arguments must be separate list items";
+
+    let mut words = Vec::new();
+    if !has_shell_syntax(line) {
+        words.extend(line.split_whitespace());
+        words.extend(arguments.iter().map(String::as_str));
+    } else if arguments.is_empty() {
+        words.extend(["sh", "-c", line]);
+    } else {
+        // A shell would ignore the further items.
+        return RULE.to_owned();
+    }
+    format!("{RULE}; write {}", yaml::inline(&words.into()))
+}
+
+/// Returns whether a shell would do more with `line` than to split it into words. A `?` or `&` inside
+/// a word does not count, because it is more likely to be part of a URL.
+fn has_shell_syntax(line: &str) -> bool {
+    line.contains(['\'', '"', '\\', '`', '$', '|', ';', '<', '>', '*', '\n'])
+        || ["&&", " &", " ~"].iter().any(|syntax| line.contains(syntax))
+}
+
 impl Config {
     /// Returns the key and the program of each hook and of the health check.
     pub fn programs(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        self.commands().map(|(key, program, _)| (key, program))
+    }
+
+    /// Returns the key, the program and the arguments of each hook and of the health check.
+    fn commands(&self) -> impl Iterator<Item = (&'static str, &str, &[String])> {
         let hooks = &self.hooks;
         let check = self.health.as_ref().and_then(|health| match &health.probe {
             Probe::Command(argv) => Some(argv),
@@ -89,7 +118,10 @@ impl Config {
             ("hooks.on_leader_change", hooks.on_leader_change.as_ref()),
             ("health.command", check),
         ];
-        commands.into_iter().filter_map(|(key, argv)| Some((key, argv?.first()?.as_str())))
+        commands.into_iter().filter_map(|(key, argv)| {
+            let (program, arguments) = argv?.split_first()?;
+            Some((key, program.as_str(), arguments))
+        })
     }
 
     /// Returns the key and the reason for each hook or health check that cannot be executed on this
@@ -98,14 +130,12 @@ impl Config {
     pub fn broken_programs(&self, env: &Env) -> Vec<(&'static str, String)> {
         let search_path = env.search_path.as_deref();
         let mut broken = Vec::new();
-        for (key, program) in self.programs() {
+        for (key, program, arguments) in self.commands() {
             let Err(mut reason) = locate_in(program.as_ref(), search_path) else { continue };
-            if let Some((first, rest)) = program.split_once(' ')
+            if let Some((first, _)) = program.split_once(' ')
                 && locate_in(first.as_ref(), search_path).is_ok()
             {
-                reason = format!(
-                    "the program and its arguments must be separate list items; write [{first}, {rest}]"
-                );
+                reason = unsplit_command_advice(program, arguments);
             }
             broken.push((key, reason));
         }
@@ -150,6 +180,40 @@ mod tests {
         let text = "voters: [a]\nhooks: {on_gain: ['sh -c true'], on_lose: [sh, -c, 'true']}\n";
         let problems = crate::config::parse(text).unwrap().config.broken_programs(&Env::default());
         assert_eq!(problems.len(), 1);
-        assert!(problems[0].0 == "hooks.on_gain" && problems[0].1.contains("write [sh, -c true]"));
+        assert!(problems[0].0 == "hooks.on_gain" && problems[0].1.contains("separate list items"));
+    }
+
+    fn with_hook(command: &str) -> Config {
+        crate::config::parse(&format!("voters: [a]\nhooks: {{on_gain: {command}}}\n"))
+            .unwrap()
+            .config
+    }
+
+    /// Returns the list that is proposed instead of `command`.
+    fn proposal(command: &str) -> Option<String> {
+        let (_, reason) = with_hook(command).broken_programs(&Env::default()).remove(0);
+        let (_, list) = reason.split_once("; write ")?;
+        Some(list.to_owned())
+    }
+
+    #[test]
+    fn proposed_list_runs_the_intended_command() {
+        for (command, expected) in [
+            (r#"["ls -d /etc"]"#, "/etc\n"),
+            (r#"["ls  -d", /etc, /usr]"#, "/etc\n/usr\n"),
+            (r#"["printf %s. a,b {c} d: http://e/?f&g", "h i"]"#, "a,b.{c}.d:.http://e/?f&g.h i."),
+            (r#"["printf %s. 'a b' c"]"#, "a b.c."),
+            (r#"["echo a && echo b | tr b c"]"#, "a\nc\n"),
+        ] {
+            let list = proposal(command).expect(command);
+            let argv = with_hook(&list).hooks.on_gain.unwrap();
+            let output = std::process::Command::new(&argv[0]).args(&argv[1..]).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{command}: {list}");
+        }
+    }
+
+    #[test]
+    fn no_list_is_proposed_that_would_lose_arguments() {
+        assert_eq!(proposal(r#"["echo 'a b'", c]"#), None);
     }
 }
