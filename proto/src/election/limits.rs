@@ -14,7 +14,7 @@
 //! 5. *Voter sets* are only accepted from a leader or in reply to a request, and their term is
 //!    bounded by [`highest_term`].
 //!
-//! [`Core::refusal_term`]: super::safety::Core::term_refused_to
+//! [`Core::refusal_term`]: super::safety::Core::refusal_term
 
 use core::time::Duration;
 use ringrift_wire::{Message, VoterSetId};

@@ -2,8 +2,9 @@
 //!
 //! [`Core`] decides which votes and acknowledgements may be given, when they may be sent, who has
 //! won an election, how long a leader may act, and when it may change the voters. Timing,
-//! priorities and reporting belong to [`super::Election`], which cannot violate the invariants
-//! below. The model checker in `tests/model` runs this code unchanged.
+//! priorities and reporting belong to [`super::Election`], which can violate the invariants
+//! below only by installing a voter set unconditionally.
+//! The model checker in `tests/model` runs this code unchanged.
 //!
 //! # Invariants
 //!
