@@ -56,8 +56,7 @@ fn reports_events_and_stops_on_sigint() {
         .expect("the name should be valid");
     let pid = pid_of(&demo.net, &name);
     rustix::process::kill_process(pid, Signal::KILL).expect("signal the process");
-    wait_for_line(&demo, "signal 9");
-    assert!(demo.process.out().lines().any(|line| line.contains(&name)), "{}", demo.process.out());
+    wait_for_line(&demo, &format!("{name} is dead: killed by signal 9"));
     demo.process.signal(Signal::INT);
     assert_eq!(demo.process.wait().code(), Some(0), "{}", demo.process.log());
     let out = demo.process.out();
