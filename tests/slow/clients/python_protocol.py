@@ -204,8 +204,9 @@ class Protocol(unittest.TestCase):
     def test_acquire_returns_true(self) -> None:
         with node(lambda *_: grant(15)) as (port, _):
             lock = Lock("x", port=port)
-            self.assertIs(lock.acquire(), True)
+            result = lock.acquire()
             lock.release()
+        self.assertIs(result, True)
 
     def test_tcp_is_used_where_unix_sockets_are_forbidden(self) -> None:
         class RestrictedSocket(socket.socket):
