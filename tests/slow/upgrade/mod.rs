@@ -6,6 +6,7 @@
 
 mod booted_recipes;
 mod frozen;
+mod reverted_lease;
 mod rolling;
 #[path = "../../../wire/tests/samples/mod.rs"]
 mod samples;
