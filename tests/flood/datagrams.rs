@@ -1,16 +1,17 @@
 //! Datagram floods against the leader and against a follower.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{SocketAddrV4, UdpSocket};
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::{ALL, KEY, acknowledged_heartbeats, encrypted_cluster, exclusive};
+use crate::{ALL, KEY, TIMING, acknowledged_heartbeats, encrypted_cluster, exclusive};
 use support::cluster::{Cluster, PORT};
 use support::flood::{self, Flood};
 use support::net::Net;
-use support::{NAMES, wait_for};
+use support::{NAMES, poll_until, wait_for};
 
 /// The minimum size of a flood.
 const MIN_DATAGRAMS: u64 = 200_000;
@@ -21,6 +22,9 @@ const MIN_ACKNOWLEDGEMENTS: f64 = 4.0 * 8.0;
 
 /// The number of datagrams captured for replay.
 const CAPTURE_COUNT: usize = 30;
+
+/// The number of threads that it takes to send faster than a node reads. On two cores, four are too few.
+const SENDER_THREADS: usize = 16;
 
 /// The allowed memory growth in kilobytes. The allocator retains what a burst needed.
 const MAX_GROWTH_KB: u64 = 4_096;
@@ -126,6 +130,46 @@ fn spoofed_replay_does_not_change_leader() {
         |net, to, captured| Flood::spoofed(net, to, &captured),
         &["replayed"],
     );
+}
+
+/// Captures datagrams to one node until there are some from every other voter.
+fn capture_all_voters(cluster: &Cluster, to: SocketAddrV4) -> Vec<(SocketAddrV4, Vec<u8>)> {
+    let mut captured = Vec::new();
+    wait_for("a datagram from every voter", || {
+        captured.extend(capture(cluster, to));
+        let senders: BTreeSet<_> = captured.iter().map(|(from, _)| *from.ip()).collect();
+        (senders.len() == ALL.len() - 1).then_some(())
+    });
+    captured
+}
+
+/// This flood can crowd out all followers, so the leader may lose its lease, as SECURITY.md says.
+#[test]
+fn spoofing_all_voters_never_yields_two_leaders_and_one_leads_afterwards() {
+    let mut cluster = encrypted_cluster();
+    cluster.start_all();
+    cluster.wait_settled();
+    let (leader, _) = cluster.wait_agreed(&ALL);
+    let watch = cluster.watch();
+
+    let to = SocketAddrV4::new(cluster.address(leader), PORT);
+    let captured = capture_all_voters(&cluster, to);
+    let _exclusive = exclusive();
+    let replays_before = rejected(&cluster, leader, "replayed");
+
+    let start_flood = |_| Flood::spoofed(Arc::clone(cluster.net(0)), to, &captured);
+    let floods: Vec<Flood> = (0..SENDER_THREADS).map(start_flood).collect();
+    let started_at = Instant::now();
+    wait_for("a flood that leaves time for a failover", || {
+        let sent: u64 = floods.iter().map(Flood::sent).sum();
+        (sent >= MIN_DATAGRAMS && started_at.elapsed() >= 3 * TIMING.lease()).then_some(())
+    });
+    drop(floods);
+
+    let agreed = poll_until(10 * TIMING.lease(), || cluster.agreed(&ALL));
+    assert!(agreed.is_some(), "no leader within ten leases of the flood:\n{}", cluster.views());
+    assert!(rejected(&cluster, leader, "replayed") > replays_before, "the flood did not arrive");
+    watch.check(/* no_early_release */ false);
 }
 
 /// Restarted voters have empty replay windows, but must not follow a dead leader whose datagrams
