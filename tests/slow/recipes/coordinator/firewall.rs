@@ -11,7 +11,7 @@ use support::documents::Markdown;
 use support::harness::needs;
 
 #[test(part = "systemd")]
-fn port_stays_closed_when_nftables_starts_reloads_or_restarts() {
+fn port_stays_closed_when_nftables_starts_reloads_restarts_or_stops() {
     needs(&["nft"]);
     let site = Site::boot(1);
     site.bridge.add_address(Ipv4Addr::new(10, 99, 0, 254));
@@ -25,7 +25,7 @@ fn port_stays_closed_when_nftables_starts_reloads_or_restarts() {
     a.run(&format!("cat >/etc/ringrift.nft <<'END'\n{}END", guide.block("nft")));
     a.run(&guide.block_with("sh", "ringrift-firewall"));
 
-    for action in ["start", "reload", "restart"] {
+    for action in ["start", "reload", "restart", "stop"] {
         // The table `other` shows that the service has flushed the rules.
         a.run(&format!("nft add table inet other; systemctl {action} nftables"));
         a.assert_fails("nft list table inet other", "No such file");
