@@ -16,6 +16,7 @@ concurrency:
 env:
   CARGO_INCREMENTAL: "0"
   # The minimum supported version. Pinning it also keeps new lints from failing unrelated changes.
+  # release.yml must name the same version.
   RUSTUP_TOOLCHAIN: "1.95"
 
 jobs:

@@ -7,6 +7,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # The compiler that ci.yml tests with.
+  RUSTUP_TOOLCHAIN: "1.95"
+
 jobs:
   build:
     runs-on: ubuntu-24.04
@@ -14,6 +18,7 @@ jobs:
       - uses: actions/checkout@v5
       - name: Check that the tag names the version
         run: test "$GITHUB_REF_NAME" = "v$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl
       - run: cargo install cargo-deb --locked
       - run: cargo install cargo-about --locked --features cli
@@ -65,4 +70,5 @@ jobs:
     runs-on: macos-15
     steps:
       - uses: actions/checkout@v5
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: cargo check --locked -p ringrift-client -p ringrift-proto -p ringrift-wire
