@@ -125,6 +125,19 @@ fn voters_are_added_and_removed_under_one_leader() {
     assert_eq!(sim.term(), term);
 }
 
+/// The leader must know that the new voter is alive, although membership has no news of it.
+#[test]
+fn single_voter_moves_to_another_machine() {
+    let mut sim = start_cluster(1, 1, 0);
+    let (old, new) = (sim.hosts[0].id, sim.hosts[1].id);
+    request_change(&mut sim, VoterChange::Add(new));
+    sim.wait_until(CHANGE_BOUND, "the voter is added", |world| are_voters(world, &[0, 1]));
+    sim.advance(LEASE);
+    request_change(&mut sim, VoterChange::Remove(old));
+    let limit = CHANGE_BOUND + FAILOVER_BOUND;
+    sim.wait_until(limit, "the leader is removed", |world| are_voters(world, &[1]));
+}
+
 /// The leader hands over whenever it is the voter being replaced.
 #[test]
 fn all_voters_are_replaced_in_turn() {
