@@ -28,7 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Sends a change to `node`, following redirects to the node that can apply it.
 ///
-/// Retries for up to [`CHANGE_TIMEOUT`] while there is no leader or another change is in progress.
+/// Retries for up to [`CHANGE_TIMEOUT`] while there is no leader, another change is in progress, or a
+/// leader that is to be removed has no successor.
 pub fn post(
     node: &NodeUrl,
     change: &VoterChangeRequest,
@@ -103,6 +104,8 @@ fn is_retryable(refusal: &RefusalResponse) -> bool {
                 | ErrorCode::NotFounder
                 | ErrorCode::ChangeInProgress
                 | ErrorCode::Timeout
+                // The leader may not know yet that its successor has been started or resumed.
+                | ErrorCode::NoTarget
         )
     )
 }

@@ -30,7 +30,7 @@ fn replace_all_five_voters() {
     watch.check(/* no_early_release */ false);
 }
 
-/// Scripts swap the leader with these two commands, and need no pause between them.
+/// A script needs no pause between adding or resuming a successor and removing the leader.
 #[test]
 fn leader_is_removed_as_soon_as_it_has_a_successor() {
     let (cluster, watch) = DynamicCluster::running(2, 3, "");
@@ -38,6 +38,9 @@ fn leader_is_removed_as_soon_as_it_has_a_successor() {
     cluster.command_ok(0, &["add", HOSTS[1]]);
     cluster.command_ok(0, &["remove", HOSTS[0], "--yes"]);
     cluster.command_ok(1, &["add", HOSTS[2]]);
+    for command in ["drain", "resume"] {
+        assert_eq!(cluster.run(2, &[command]).0, Some(0), "{command}");
+    }
     cluster.command_ok(1, &["remove", HOSTS[1], "--yes"]);
     cluster.wait_voters(&HOSTS[2..3]);
     watch.check(/* no_early_release */ false);
