@@ -7,6 +7,7 @@ use ringrift_proto::time::Instant;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use socket2::{Domain, Protocol, Socket, Type};
+use std::fs::File;
 use std::io::ErrorKind::ConnectionRefused;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
@@ -18,7 +19,7 @@ use std::thread;
 
 use super::virtual_ip::{IP, IP6, hold, holder_command};
 use support::cluster::{Cluster, Timing};
-use support::harness::needs;
+use support::harness::{needs, skip_for_lack_of};
 use support::net::Net;
 use support::network::Network;
 use support::process::Process;
@@ -463,6 +464,10 @@ fn uplink_of_a_bridge_is_its_carrier() {
 
 #[test]
 fn interface_has_the_most_specific_direct_route() {
+    if File::options().read(true).write(true).open("/dev/net/tun").is_err() {
+        skip_for_lack_of("access to /dev/net/tun");
+    }
+
     for (ip, family, subnet, half, gateway) in [
         (IP, "-4", "10.77.0.0/24", "10.77.0.0/25", "10.77.0.2"),
         (IP6, "-6", "fd00:77::/64", "fd00:77::/65", "fd00:77::2"),
