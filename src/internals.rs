@@ -74,7 +74,6 @@ pub mod telemetry {
 pub mod unstable {
     pub use crate::config::local::LocalNode;
     pub use crate::config::{Hooks, KillMode, add_seeds};
-    pub use crate::state::leader_work::WorkPlacement;
     pub use crate::state::work_run::{RunState, WorkRun};
     pub use crate::work::policy::{Action, Observation, WorkPolicy};
     pub use crate::work::supervisor::SupervisorMessage;

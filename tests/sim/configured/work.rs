@@ -6,7 +6,7 @@ use core::time::Duration;
 use ringrift_p2p::internals::config::Config;
 use ringrift_p2p::internals::health::{CheckResults, HealthTracker, Streak};
 use ringrift_p2p::internals::unstable::{
-    Action, Observation, Work, WorkAction, WorkCommand, WorkConfig, WorkPlacement, WorkPolicy,
+    Action, Observation, Work, WorkAction, WorkCommand, WorkConfig, WorkPolicy,
 };
 use ringrift_p2p::internals::work::{RestartPolicy, RunnerCommand, RunnerHandle, RunnerReport};
 use ringrift_proto::election::Event as ElectionEvent;
@@ -155,7 +155,7 @@ impl LeaderWork {
             is_worker: false,
             is_work_stopped: node.core().voters().work_stop.is_some(),
             work: self.work.status(),
-            placement: &WorkPlacement::default(),
+            placement: &Default::default(),
             lacks_address: false,
         };
         self.policy.update(now, observation);
