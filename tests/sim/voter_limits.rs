@@ -3,6 +3,10 @@
 //! Each seed first runs the changes under faults of [`crate::voters`]. An operator then continues on the
 //! healed cluster, where the outcome of each command is predictable. `VOTERS_RUNS` and `VOTERS_SEED` apply
 //! here too.
+//!
+//! One exemption is a limit that the manual states. If one of two voters fails just before a third is
+//! added, the change waits for it to confirm that it reaches the new voter, and cannot be undone without
+//! losing the quorum. The operator therefore never loses a voter that the quorum needs.
 
 use ringrift_proto::election::VoterChange;
 use ringrift_proto::rng::Rng;
@@ -62,7 +66,7 @@ fn finish_or_cancel(world: &mut World) {
     if wait_for(world, |voters| voters.next.is_none()) {
         return;
     }
-    // Without the crashed voter, there may be no quorum.
+    // A healed cluster may have lost the disks of a majority.
     let Some(leader) = world.leader() else { return };
     let id = world.hosts[leader].id;
     let deadline = world.now + settling_time(world);
@@ -77,8 +81,10 @@ fn finish_or_cancel(world: &mut World) {
 /// Removes or replaces the leader, perhaps after the loss of another voter.
 fn retire_leader(world: &mut World, rng: &mut Rng, leader: usize) {
     let victim = rng.below(world.hosts.len() as u64) as usize;
+    let voters = world.hosts[leader].voters();
+    let can_be_spared = voters.len() >= 3 || !voters.contains(world.hosts[victim].id);
     let mut knows_of_losses = true;
-    if victim != leader && chance(rng, 700) {
+    if victim != leader && chance(rng, 700) && can_be_spared {
         world.crash(victim, CrashKind::Killed);
         knows_of_losses = chance(rng, 500);
         if knows_of_losses {

@@ -261,8 +261,10 @@ impl Cluster {
         let probe_interval = config.membership.probe_interval;
         let length = (config.election.heartbeat_interval * WATCHED_HEARTBEATS).max(probe_interval);
         let length = length.min(self.longest_wait(config) / 4);
-        // Workers learn of the leader from probes, and remember it for one lease.
-        let workers_know_leader = probe_interval * 2 < config.max_lease();
+        // Workers learn of the leader from probes, and remember it for one lease. What they learn from a
+        // follower is already up to a heartbeat old.
+        let workers_know_leader =
+            probe_interval * 2 + config.election.heartbeat_interval < config.max_lease();
 
         // The first half lets the news of the last election spread.
         self.net.run(length);

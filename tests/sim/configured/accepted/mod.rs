@@ -14,7 +14,7 @@
 //! | a leader if every voter is a witness | That is accepted only with `voter_count`, and nobody would write it. Such files are not drawn. |
 //! | timings that are shorter than the network or the disks allow | A file does not show them. The sweep runs on a LAN that is fast enough for a lease of 20 ms. |
 //! | a bootstrap by voters that are at most half of `voter_count` | They wait for `voters init` by design, so the sweep runs it. |
-//! | that workers always know the leader, if `probe_interval` is half the lease or more | The manual states this limit. |
+//! | that workers always know the leader, if `probe_interval` is half the lease or more, after deducting a heartbeat interval | The manual states this limit, for the usual heartbeat interval. |
 //! | that a restarted node follows a lease of more than ten times its own maximum | The manual states this limit, and says to continue the rolling restart. |
 //! | no transfer at all under `election.failback` | A restart changes the ranking, so one preemption may follow an election. |
 //! | a failover without a second voter that may lead, or with fewer than three voters | `check` prints "none". |
