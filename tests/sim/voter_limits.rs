@@ -78,13 +78,32 @@ fn finish_or_cancel(world: &mut World) {
     }
 }
 
-/// Removes or replaces the leader, perhaps after the loss of another voter.
+/// Adds voters until there are as many as at first. The witness goes first.
+fn refill(world: &mut World, leader: usize) {
+    let mut ids: Vec<NodeId> = world.hosts.iter().map(|host| host.id).collect();
+    ids.sort_by_key(|&id| could_lead(world, id));
+    for id in ids {
+        let voters = world.hosts[leader].voters();
+        if voters.len() < world.options.voters && !voters.contains(id) {
+            world.operate(leader, Operation::Voters(VoterChange::Add(id)));
+            wait_for(world, |voters| voters.contains(id));
+            world.run_for(2 * world.options.lease);
+        }
+    }
+}
+
+/// Removes or replaces the leader, perhaps after the loss of a possible successor.
 fn retire_leader(world: &mut World, rng: &mut Rng, leader: usize) {
-    let victim = rng.below(world.hosts.len() as u64) as usize;
     let voters = world.hosts[leader].voters();
-    let can_be_spared = voters.len() >= 3 || !voters.contains(world.hosts[victim].id);
+    let victim = (0..world.hosts.len()).find(|&host| {
+        let id = world.hosts[host].id;
+        host != leader && voters.contains(id) && could_lead(world, id)
+    });
     let mut knows_of_losses = true;
-    if victim != leader && chance(rng, 700) && can_be_spared {
+    if let Some(victim) = victim
+        && voters.len() >= 3
+        && chance(rng, 700)
+    {
         world.crash(victim, CrashKind::Killed);
         knows_of_losses = chance(rng, 500);
         if knows_of_losses {
@@ -115,24 +134,15 @@ fn retire_leader(world: &mut World, rng: &mut Rng, leader: usize) {
     }
 }
 
-/// Fills the set, and then replaces a follower with the standby.
+/// Replaces a follower with the standby, if the set is full.
 fn replace_in_full_set(world: &mut World, leader: usize) {
-    let ids: Vec<NodeId> = world.hosts.iter().map(|host| host.id).collect();
-    for &id in &ids {
-        let voters = world.hosts[leader].voters();
-        if voters.len() < MAX_VOTERS && !voters.contains(id) {
-            world.operate(leader, Operation::Voters(VoterChange::Add(id)));
-            wait_for(world, |voters| voters.contains(id));
-            world.run_for(2 * world.options.lease);
-        }
-    }
-
     let voters = world.hosts[leader].voters();
     if world.leader() != Some(leader) || voters.len() < MAX_VOTERS {
         return;
     }
     let old = voters.ids().find(|&id| id != world.hosts[leader].id).expect("a follower");
-    let new = *ids.iter().find(|&&id| !voters.contains(id)).expect("a standby");
+    let new = world.hosts.iter().map(|host| host.id).find(|&id| !voters.contains(id));
+    let new = new.expect("a standby");
     world.operate(leader, Operation::Voters(VoterChange::Replace { old, new }));
     let is_replaced = wait_for(world, |voters| voters.contains(new) && !voters.contains(old));
     assert!(is_replaced, "{new} does not replace {old}");
@@ -154,6 +164,7 @@ fn check_seed(seed: u64, prints_timeline: bool) {
             }
 
             let leader = world.leader().expect("the healed cluster should have a leader");
+            refill(&mut world, leader);
             if world.options.voters == MAX_VOTERS && chance(rng, 500) {
                 replace_in_full_set(&mut world, leader);
             } else if chance(rng, 700) {
