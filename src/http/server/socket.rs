@@ -4,10 +4,12 @@ use core::mem::MaybeUninit;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::SockRef;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::{Shutdown, TcpListener};
+use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
@@ -93,6 +95,15 @@ impl Socket {
         let Self::Unix(stream) = self else { return Vec::new() };
         let groups = zocket::peer_credentials(&**stream).ok().and_then(|peer| peer.groups);
         groups.into_iter().flatten().map(zocket::Gid::as_raw).collect()
+    }
+
+    /// Returns whether the client is known to have closed both directions. Over TCP, that cannot be
+    /// told from a half-close, after which the client still reads the response.
+    pub(in crate::http) fn is_gone(&self) -> bool {
+        let Self::Unix(stream) = self else { return false };
+        let mut polled = [PollFd::new(stream.as_fd(), PollFlags::empty())];
+        poll(&mut polled, PollTimeout::ZERO).is_ok()
+            && polled[0].revents().is_some_and(|events| events.contains(PollFlags::POLLHUP))
     }
 
     /// Completes when the client closes the connection or its sending half. Never completes if it

@@ -96,12 +96,15 @@ impl Server {
                 // Treat a closed connection as a withdrawal only if the request has a timeout. One
                 // without may come from a 0.2.0 client, which is allowed to half-close.
                 let can_withdraw = !wait.is_zero() && request.timeout_seconds.is_some();
+                // The client may have given up while this node was stalled. Release nothing: it may
+                // be about to retry, and a release would end the run of its job.
+                if wait.is_zero() && request.timeout_seconds.is_some() && client.socket.is_gone() {
+                    return Err(response::withdrawn());
+                }
+
                 let reply = tokio::select! {
                     biased;
-                    () = client.closed(), if can_withdraw => {
-                        let message = "the request was withdrawn because its connection was closed";
-                        Err(HttpResponse::bad_request(message).closing())
-                    }
+                    () = client.closed(), if can_withdraw => Err(response::withdrawn()),
                     reply = self.acquire_unless_superseded(command, series) => {
                         reply.ok_or_else(|| response::superseded(&command, term))
                     }

@@ -137,6 +137,12 @@ pub(super) fn superseded(command: &LockCommand, term: Option<u64>) -> HttpRespon
     HttpResponse::json(StatusCode::OK, &body)
 }
 
+/// Returns the response to an acquire whose client has closed its connection.
+pub(super) fn withdrawn() -> HttpResponse {
+    let message = "the request was withdrawn because its connection was closed";
+    HttpResponse::bad_request(message).closing()
+}
+
 /// Returns the response for a command that the leader has refused.
 pub(super) fn conflict(refusal: &Refused) -> HttpResponse {
     operator::refused(StatusCode::CONFLICT, code_of(refusal), refusal.to_string())

@@ -1,13 +1,15 @@
 //! The Unix socket: caller identification, authorization, and many concurrent clients.
 
 use ringrift_proto::locks::MAX_LOCKS;
-use rustix::process::{Resource, Rlimit, Uid, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, Signal, Uid, getrlimit, setrlimit};
 use serde_json::{Value, json};
+use std::net::Shutdown;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
 use support::cluster::{Cluster, PORT, on_loopback};
 use support::daemon::lock_api::{Connection, TIMING, get, has_problem, start_cluster, tcp_client};
+use support::daemon::lock_command::is_stopped;
 use support::harness::{needs_root, skip_for_lack_of};
 use support::{WAIT_TIMEOUT, wait_for};
 
@@ -38,6 +40,28 @@ pub(super) fn client_of_user(cluster: &Cluster, node: usize, uid: u32) -> Connec
         rustix::thread::set_thread_uid(Uid::from_raw(uid)).ok().map(|()| connect(&address))
     });
     connected.unwrap_or_else(|| skip_for_lack_of("other users"))
+}
+
+#[test]
+fn stalled_node_skips_only_the_acquire_of_a_client_that_has_gone() {
+    let (mut cluster, [_, node, _]) = start_cluster();
+    let address = address(&cluster, node);
+    let stream = cluster.net(node).within(|| UnixStream::connect_addr(&address)).expect("connect");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("set the timeout");
+    let mut half_closed = Connection::new(&stream);
+    let mut gone = unix_client(&cluster, node);
+
+    cluster.signal(node, Signal::STOP);
+    let pid = cluster.process(node).pid();
+    wait_for("the node to stop", || is_stopped(pid).then_some(()));
+    gone.send_lock("abandoned", json!({ "ttl_seconds": 600 }));
+    drop(gone);
+    half_closed.send_lock("awaited", json!({}));
+    stream.shutdown(Shutdown::Write).expect("close the sending half");
+    cluster.signal(node, Signal::CONT);
+
+    assert_eq!(half_closed.receive().1["state"], "yours");
+    unix_client(&cluster, node).acquire("abandoned", json!({}));
 }
 
 #[test]
