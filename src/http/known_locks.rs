@@ -1,12 +1,13 @@
 //! This node's local view of locks, learned from the requests that pass through it.
 
+use core::ops::RangeInclusive;
 use core::time::Duration;
 use ringrift_client::api::ErrorCode;
 use ringrift_client::attempt::Attempt;
-use ringrift_proto::locks::{LockCommand, MAX_LOCKS};
+use ringrift_proto::locks::MAX_LOCKS;
 use ringrift_proto::node::Refused;
 use ringrift_proto::time::Instant;
-use ringrift_wire::{LockName, NodeId};
+use ringrift_wire::{LockName, LockOp, LockResult, NodeId};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
@@ -24,51 +25,60 @@ pub struct KnownLocks {
 struct Clients {
     /// The latest grant of each lock that was delivered to a client, with its token.
     grants: BTreeMap<LockName, (u64, Attempt)>,
-    /// The number of open requests to acquire, by lock and attempt.
-    acquiring: BTreeMap<(LockName, u64), usize>,
+    requests: BTreeMap<RequestKey, RequestState>,
+    last_serial: u64,
 }
 
-/// Marks a request to acquire as open until it is dropped.
+/// Identifies an open request. The requests of an attempt sort together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RequestKey {
+    lock: LockName,
+    attempt: u64,
+    serial: u64,
+}
+
+impl RequestKey {
+    fn all_of(lock: LockName, attempt: u64) -> RangeInclusive<Self> {
+        Self { lock, attempt, serial: 0 }..=Self { lock, attempt, serial: u64::MAX }
+    }
+}
+
+/// How the result of an open request affects the record of grants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RequestState {
+    Acquiring,
+    Renewing {
+        token: u64,
+    },
+    /// The request cannot be granted, or its attempt has been released since.
+    Void,
+}
+
+/// Marks a client's request as open until it is dropped.
 #[derive(Debug)]
-pub(super) struct AcquireGuard<'a> {
+pub(super) struct OpenRequest<'a> {
     locks: &'a KnownLocks,
-    key: (LockName, u64),
+    key: RequestKey,
 }
 
 impl KnownLocks {
-    /// Records a grant that is about to be delivered to its client. It lasts for `valid_for`,
-    /// counted from `received_at`, when this node received the command.
-    pub(super) fn record_grant(
-        &self,
-        now: Instant,
-        received_at: Instant,
-        command: &LockCommand,
-        token: u64,
-        valid_for: Duration,
-    ) {
-        let grants = &mut self.clients().grants;
-        if grants.len() >= 2 * MAX_LOCKS && !grants.contains_key(&command.lock) {
-            grants.retain(|_, (_, attempt)| attempt.held(boot_time(now)).is_some());
-        }
+    /// Registers a request that is about to be submitted. A release takes effect here at once.
+    pub(super) fn open(&self, lock: LockName, attempt: u64, op: LockOp) -> OpenRequest<'_> {
+        let mut clients = self.clients();
+        let state = match op {
+            LockOp::Acquire { .. } => RequestState::Acquiring,
+            LockOp::Renew { token, .. } => RequestState::Renewing { token },
+            LockOp::Release { .. } => {
+                clients.release(lock, attempt);
+                RequestState::Void
+            }
+            _ => RequestState::Void,
+        };
 
-        let first_grant = (token, Attempt::new(command.attempt));
-        let (latest_token, attempt) = grants.entry(command.lock).or_insert(first_grant);
-        if *latest_token < token {
-            *latest_token = token;
-            *attempt = Attempt::new(command.attempt);
-        }
-        if *latest_token == token {
-            attempt.grant(boot_time(now), boot_time(received_at), token, valid_for);
-        }
-    }
-
-    /// Records that an attempt no longer holds a lock.
-    pub(super) fn record_release(&self, lock: LockName, attempt: u64) {
-        if let Some((_, holder)) = self.clients().grants.get_mut(&lock)
-            && holder.id() == attempt
-        {
-            holder.end();
-        }
+        clients.last_serial += 1;
+        let key = RequestKey { lock, attempt, serial: clients.last_serial };
+        clients.requests.insert(key, state);
+        OpenRequest { locks: self, key }
     }
 
     /// Returns the token and the remaining time if a client of this node holds the lock.
@@ -77,14 +87,7 @@ impl KnownLocks {
         Some((token, deadline.saturating_sub(boot_time(now))))
     }
 
-    /// Marks a request to acquire as open until the returned guard is dropped.
-    pub(super) fn acquiring(&self, lock: LockName, attempt: u64) -> AcquireGuard<'_> {
-        let key = (lock, attempt);
-        *self.clients().acquiring.entry(key).or_default() += 1;
-        AcquireGuard { locks: self, key }
-    }
-
-    /// Calls `action` if the client has abandoned the attempt: it has no open request, and neither
+    /// Calls `action` if the client has abandoned the attempt: it has no open acquire, and neither
     /// `grant_token` nor a later token has been delivered to a client. Any request that follows is
     /// ordered after `action`.
     pub(super) fn if_abandoned(
@@ -97,7 +100,9 @@ impl KnownLocks {
         let clients = self.clients();
         let latest_token = clients.grants.get(&lock).map(|&(token, _)| token);
         let was_delivered = grant_token.is_some() && latest_token >= grant_token;
-        if !was_delivered && !clients.acquiring.contains_key(&(lock, attempt)) {
+        let mut requests = clients.requests.range(RequestKey::all_of(lock, attempt));
+        let is_acquiring = requests.any(|(_, state)| *state == RequestState::Acquiring);
+        if !was_delivered && !is_acquiring {
             action();
         }
     }
@@ -107,12 +112,73 @@ impl KnownLocks {
     }
 }
 
-impl Drop for AcquireGuard<'_> {
-    fn drop(&mut self) {
-        let acquiring = &mut self.locks.clients().acquiring;
-        if let Some(count @ 2..) = acquiring.remove(&self.key) {
-            acquiring.insert(self.key, count - 1);
+impl Clients {
+    fn release(&mut self, lock: LockName, attempt: u64) {
+        if let Some((_, holder)) = self.grants.get_mut(&lock)
+            && holder.id() == attempt
+        {
+            holder.end();
         }
+
+        // A grant may already be on its way to one of these requests. Later requests are not
+        // affected, because a client may reuse its attempt ID.
+        for (_, state) in self.requests.range_mut(RequestKey::all_of(lock, attempt)) {
+            *state = RequestState::Void;
+        }
+    }
+
+    /// Returns the record for a grant of `token`, or `None` if a later grant has been delivered.
+    fn record_for(&mut self, now: Duration, key: RequestKey, token: u64) -> Option<&mut Attempt> {
+        if self.grants.len() >= 2 * MAX_LOCKS && !self.grants.contains_key(&key.lock) {
+            self.grants.retain(|_, (_, attempt)| attempt.is_held(now));
+        }
+
+        let first_grant = (token, Attempt::new(key.attempt));
+        let (latest_token, attempt) = self.grants.entry(key.lock).or_insert(first_grant);
+        if *latest_token < token {
+            *latest_token = token;
+            *attempt = Attempt::new(key.attempt);
+        }
+        (*latest_token == token).then_some(attempt)
+    }
+}
+
+impl OpenRequest<'_> {
+    /// Records a result that is about to be delivered to the client. A grant counts from
+    /// `received_at`, when this node received the request.
+    pub(super) fn record_result(self, now: Instant, received_at: Instant, result: &LockResult) {
+        let now = boot_time(now);
+        let mut clients = self.locks.clients();
+        let Some(state) = clients.requests.remove(&self.key) else { return };
+
+        match (state, result) {
+            (RequestState::Void, _) => {}
+            (_, &LockResult::Granted { token, valid_ms, .. }) => {
+                let Some(holder) = clients.record_for(now, self.key, token) else { return };
+                // A client that is still acquiring has not used an earlier grant of this token, so
+                // its tenure can begin after that grant has lapsed.
+                if state == RequestState::Acquiring && !holder.is_held(now) {
+                    *holder = Attempt::new(self.key.attempt);
+                }
+                let valid_for = Duration::from_millis(valid_ms.into());
+                holder.grant(now, boot_time(received_at), token, valid_for);
+            }
+            (RequestState::Renewing { token }, _) => {
+                if let Some((latest_token, holder)) = clients.grants.get_mut(&self.key.lock)
+                    && *latest_token == token
+                    && holder.id() == self.key.attempt
+                {
+                    holder.end();
+                }
+            }
+            (RequestState::Acquiring, _) => {}
+        }
+    }
+}
+
+impl Drop for OpenRequest<'_> {
+    fn drop(&mut self) {
+        self.locks.clients().requests.remove(&self.key);
     }
 }
 
@@ -185,78 +251,4 @@ fn boot_time(instant: Instant) -> Duration {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use ringrift_wire::LockOp;
-
-    const LOCK: LockName = LockName::ANY;
-
-    fn at(seconds: u64) -> Instant {
-        Instant::ZERO + Duration::from_secs(100 + seconds)
-    }
-
-    /// Grants a lock for 4 s from `received_at`.
-    fn grant(locks: &KnownLocks, lock: LockName, received_at: u64, token: u64, attempt: u64) {
-        let (op, timeout) = (LockOp::Withdraw, Duration::ZERO);
-        let command = LockCommand {
-            lock,
-            attempt,
-            term: None,
-            op,
-            caller: None,
-            candidate: None,
-            is_late: false,
-            timeout,
-        };
-        locks.record_grant(
-            at(received_at),
-            at(received_at),
-            &command,
-            token,
-            Duration::from_secs(4),
-        );
-    }
-
-    #[test]
-    fn grant_is_known_until_it_expires_or_ends() {
-        let locks = KnownLocks::default();
-        let token = |now| locks.local_grant(at(now), LOCK).map(|(token, _)| token);
-        grant(&locks, LOCK, 0, 7, 1);
-        assert_eq!((token(3), token(4)), (Some(7), None));
-        grant(&locks, LOCK, 5, 8, 2);
-        grant(&locks, LOCK, 6, 7, 1);
-        locks.record_release(LOCK, 1);
-        assert_eq!(token(6), Some(8), "the previous holder's messages are ignored");
-        locks.record_release(LOCK, 2);
-        grant(&locks, LOCK, 6, 8, 2);
-        assert_eq!(token(7), None, "a late renewal does not revive it");
-    }
-
-    #[test]
-    fn ended_grants_are_forgotten() {
-        let locks = KnownLocks::default();
-        for attempt in 0..3 * MAX_LOCKS as u64 {
-            let lock = format!("job-{attempt}").parse().unwrap();
-            grant(&locks, lock, 0, 9, attempt);
-            locks.record_release(lock, attempt);
-        }
-        assert!(locks.clients().grants.len() <= 2 * MAX_LOCKS);
-    }
-
-    #[test]
-    fn retrying_or_holding_attempt_is_not_abandoned() {
-        let locks = KnownLocks::default();
-        let is_abandoned = || {
-            let mut was_called = false;
-            locks.if_abandoned(LOCK, 1, Some(7), || was_called = true);
-            was_called
-        };
-        let (first, second) = (locks.acquiring(LOCK, 1), locks.acquiring(LOCK, 1));
-        drop(first);
-        assert!(!is_abandoned());
-        drop(second);
-        assert!(is_abandoned());
-        grant(&locks, LOCK, 0, 7, 1);
-        assert!(!is_abandoned());
-    }
-}
+mod tests;

@@ -80,17 +80,10 @@ impl Server {
         let wait = request::max_wait(&command);
         client.extend_timeout(wait + command.timeout);
 
-        // Dropped only after the grant is recorded, so that a concurrent withdrawal sees either.
-        let acquiring = match command.op {
-            LockOp::Acquire { .. } => Some(shared.locks.acquiring(lock, attempt)),
-            _ => None,
-        };
+        // Stays open until the grant is recorded, so that a concurrent withdrawal sees either.
+        let open_request = shared.locks.open(lock, attempt, command.op);
         let reply = match command.op {
             LockOp::Move { .. } => self.move_lock(command).await,
-            LockOp::Release { .. } => {
-                shared.locks.record_release(lock, attempt);
-                shared.lock_command(command).await
-            }
             LockOp::Acquire { .. } => {
                 let series = request::series(&command, &request, arrival.at)?;
                 // Treat a closed connection as a withdrawal only if the request has a timeout. One
@@ -112,7 +105,7 @@ impl Server {
                 match reply {
                     Ok(reply) => reply,
                     Err(response) => {
-                        drop(acquiring);
+                        drop(open_request);
                         tokio::spawn(shared.clone().withdraw(command, arrival));
                         return Err(response);
                     }
@@ -123,7 +116,7 @@ impl Server {
 
         let (term, result) = reply.map_err(unavailable)?;
         if let Some(result) = &result {
-            self.record_result(&command, result, arrival);
+            open_request.record_result((shared.now)(), arrival.at, result);
         }
         Ok(response::from_result(&command, term, result))
     }
@@ -134,17 +127,6 @@ impl Server {
             HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::Internal, message)
         })?;
         Ok(random % MAX_ATTEMPT)
-    }
-
-    /// Updates this node's view of a lock before the client learns the result.
-    fn record_result(&self, command: &LockCommand, result: &LockResult, arrival: Arrival) {
-        let shared = &self.shared;
-        if let LockResult::Granted { token, valid_ms, .. } = *result {
-            let valid_for = Duration::from_millis(valid_ms.into());
-            shared.locks.record_grant((shared.now)(), arrival.at, command, token, valid_for);
-        } else if matches!(command.op, LockOp::Renew { .. }) {
-            shared.locks.record_release(command.lock, command.attempt);
-        }
     }
 
     /// Identifies the user who invokes a job or reports its outcome.
