@@ -27,6 +27,8 @@
 //!    A non-voting node reports itself in the same way.
 //! 8. A cluster below its target size adds available nodes immediately. From an odd size it grows
 //!    only if it can reach the next odd size, because two voters are less available than one.
+//!    A former voter is added alone, unless it shares a voter's zone and would take the cluster
+//!    beyond its configured size.
 //!
 //! [`crate::election::safety::voters`] decides which changes are safe. Nothing in this module can
 //! violate that.
@@ -80,6 +82,8 @@ pub(super) struct Standbys {
     voter_count: u8,
     /// Configured and former voters, which are added first whenever there are too few voters.
     preferred: BTreeSet<NodeId>,
+    /// The number of configured voters.
+    initial_size: usize,
     leads_since: Option<Instant>,
     /// When each node was last invited to join or rejoin.
     invited_at: BTreeMap<NodeId, Instant>,
@@ -98,7 +102,7 @@ impl Standbys {
     pub(super) fn new(params: StandbyParams, setup: &Setup) -> Self {
         let voter_count = setup.voter_count;
         let preferred = setup.initial_voters.clone();
-        Self { params, voter_count, preferred, ..Self::default() }
+        Self { params, voter_count, initial_size: preferred.len(), preferred, ..Self::default() }
     }
 
     /// Handles a new voter set. A node that was dropped automatically gets the next vacancy.
@@ -224,13 +228,21 @@ impl Standbys {
     /// Returns the node that should fill a vacancy: a configured or former voter if one is alive,
     /// and otherwise a standby (rules 5 and 8).
     fn growth(&self, now: Instant, voters: &VoterSet, membership: &Membership) -> Option<NodeId> {
+        let mut returning = Vec::new();
         for &id in self.preferred.difference(&self.retired) {
             if !voters.contains(id)
                 && !self.removals.excludes(id)
                 && self.may_invite(id, membership)
             {
-                return Some(id);
+                returning.push(id);
             }
+        }
+
+        if let Some(&id) = returning.first() {
+            let mut standbys = self.candidates(voters, membership);
+            let has_partner = returning.len() > 1
+                || standbys.any(|standby| standby.id != id && standby.health == Health::Alive);
+            return (has_partner || !self.needs_partner(id, voters)).then_some(id);
         }
 
         if self.voter_count > 0 {
@@ -238,6 +250,15 @@ impl Standbys {
         }
         let (standby, eligible_at) = self.best_standby(now, None, voters, membership)?;
         (eligible_at <= now).then_some(standby)
+    }
+
+    /// Returns whether a configured or former voter must wait for a second spare node (rule 8). As a
+    /// fourth voter, it would give its zone half of the votes.
+    fn needs_partner(&self, id: NodeId, voters: &VoterSet) -> bool {
+        let Some(zone) = self.params.zones.get(&id) else { return false };
+        let size = voters.len();
+        let is_growing = (self.initial_size.max(3)..usize::from(self.voter_count)).contains(&size);
+        is_growing && !size.is_multiple_of(2) && self.voters_in(zone, voters) > 0
     }
 
     /// Counts the replaced voters that have come back, each of which doubles the cooldown (rule 3).
@@ -314,9 +335,15 @@ impl Standbys {
             let cooldown = cooldown.min(MAX_COOLDOWN.max(replace_after));
             let cooldown_end = self.last_replacement.map_or(now, |(at, _)| at + cooldown);
             let replaceable_at = old.since.max(leads_since) + replace_after;
-            let new = self.best_standby(now, Some(old.id), voters, membership);
-            new.map(|(new, eligible_at)| (new, eligible_at.max(cooldown_end).max(replaceable_at)))
-                .ok_or("there is no standby")
+            match self.best_standby(now, Some(old.id), voters, membership) {
+                Some((new, eligible_at)) => {
+                    Ok((new, eligible_at.max(cooldown_end).max(replaceable_at)))
+                }
+                None if self.available_standbys(voters, membership).next().is_some() => {
+                    Err("any available standby would give its zone a majority of the voters")
+                }
+                None => Err("there is no standby"),
+            }
         };
 
         Some(Replacement { old: old.id, plan: by })
@@ -390,20 +417,35 @@ impl Standbys {
         voters: &'a VoterSet,
         membership: &'a Membership,
     ) -> impl Iterator<Item = &'a Member> {
-        let zone = move |id: NodeId| self.params.zones.get(&id);
-        // The failure of one zone must not take out a majority (rule 4).
-        let is_balanced = move |new: &&Member| {
-            let Some(new_zone) = zone(new.id) else { return true };
-            let others = voters.ids().filter(|&id| Some(id) != old && zone(id) == Some(new_zone));
-            let count_before = voters.ids().filter(|&id| zone(id) == Some(new_zone)).count();
-            let count_after = others.count() + 1;
-            count_after <= count_before || count_after * 2 <= usize::from(voters.target_size)
-        };
+        self.available_standbys(voters, membership)
+            .filter(move |standby| self.is_balanced(old, standby.id, voters))
+    }
 
-        let is_eligible = move |standby: &&Member| {
-            standby.health == Health::Alive && !self.invited_at.contains_key(&standby.id)
+    /// Returns the standbys that could be invited now, whatever their zones.
+    fn available_standbys<'a>(
+        &'a self,
+        voters: &'a VoterSet,
+        membership: &'a Membership,
+    ) -> impl Iterator<Item = &'a Member> {
+        self.candidates(voters, membership)
+            .filter(|standby| self.may_invite(standby.id, membership))
+    }
+
+    /// Returns whether the zone of `new` allows it to replace `old` or to fill a vacancy (rule 4).
+    fn is_balanced(&self, old: Option<NodeId>, new: NodeId, voters: &VoterSet) -> bool {
+        let Some(zone) = self.params.zones.get(&new) else { return true };
+        let size = match old {
+            Some(old) if self.params.zones.get(&old) == Some(zone) => return true,
+            // A replacement does not fill a vacancy, so the target size is irrelevant.
+            Some(_) => voters.len(),
+            None => usize::from(voters.target_size),
         };
-        self.candidates(voters, membership).filter(is_eligible).filter(is_balanced)
+        (self.voters_in(zone, voters) + 1) * 2 <= size
+    }
+
+    fn voters_in(&self, zone: &str, voters: &VoterSet) -> usize {
+        let zones = voters.ids().filter_map(|id| self.params.zones.get(&id));
+        zones.filter(|other| *other == zone).count()
     }
 }
 
