@@ -3,12 +3,8 @@
 //! Each seed first runs the changes under faults of [`crate::voters`]. An operator then continues on the
 //! healed cluster, where the outcome of each command is predictable. `VOTERS_RUNS` and `VOTERS_SEED` apply
 //! here too.
-//!
-//! One exemption is a limit that the manual states. If one of two voters fails just before a third is
-//! added, the change waits for it to confirm that it reaches the new voter, and cannot be undone without
-//! losing the quorum. The operator therefore never loses a voter that the quorum needs.
 
-use ringrift_proto::election::VoterChange;
+use ringrift_proto::election::{Reply, VoterChange};
 use ringrift_proto::rng::Rng;
 use ringrift_wire::{MAX_VOTERS, NodeId, VoterSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -101,7 +97,6 @@ fn retire_leader(world: &mut World, rng: &mut Rng, leader: usize) {
     });
     let mut knows_of_losses = true;
     if let Some(victim) = victim
-        && voters.len() >= 3
         && chance(rng, 700)
     {
         world.crash(victim, CrashKind::Killed);
@@ -131,6 +126,31 @@ fn retire_leader(world: &mut World, rng: &mut Rng, leader: usize) {
         world.run_for(2 * world.options.lease);
         let voters = world.hosts[leader].voters();
         assert!(voters.contains(old) && voters.next != Some(old), "{change:?} was not refused");
+    }
+
+    // A replacement waits for a voter without which the new set would have no quorum.
+    if voters.len() == 2 && change != VoterChange::Remove(old) {
+        world.run_for(settling_time(world));
+        heal_all(world);
+    }
+}
+
+/// Adds a third voter just after the second has failed. The change must not wait for that voter.
+fn add_third_voter(world: &mut World, leader: usize) {
+    let voters = world.hosts[leader].voters();
+    let follower = voters.ids().find(|&id| id != world.hosts[leader].id).expect("a follower");
+    let follower = world.hosts.iter().position(|host| host.id == follower).expect("a known name");
+    let new = world.hosts.iter().map(|host| host.id).find(|&id| !voters.contains(id));
+    let new = new.expect("a standby");
+
+    world.crash(follower, CrashKind::Killed);
+    world.last_reply = None;
+    world.operate(leader, Operation::Voters(VoterChange::Add(new)));
+    world.run_for(settling_time(world));
+
+    let reply = world.last_reply.as_ref().expect("the change should have ended");
+    if matches!(reply, Reply::Done { .. }) {
+        assert!(world.leader().is_some(), "{new} does not keep the quorum");
     }
 }
 
@@ -167,6 +187,8 @@ fn check_seed(seed: u64, prints_timeline: bool) {
             refill(&mut world, leader);
             if world.options.voters == MAX_VOTERS && chance(rng, 500) {
                 replace_in_full_set(&mut world, leader);
+            } else if world.hosts[leader].voters().len() == 2 && chance(rng, 500) {
+                add_third_voter(&mut world, leader);
             } else if chance(rng, 700) {
                 retire_leader(&mut world, rng, leader);
             } else {

@@ -4,7 +4,7 @@
 //! seeds of random changes under faults. `VOTERS_SEED=0x2a` runs a single seed and prints its
 //! timeline. Both need `--profile sweep`.
 
-use ringrift_proto::election::VoterChange;
+use ringrift_proto::election::{Refused, Reply, VoterChange};
 use ringrift_proto::rng::Rng;
 
 use crate::faults::{self, Fault, Target};
@@ -273,6 +273,88 @@ fn unresponsive_node_cannot_be_added() {
     sim.assert_holds(10 * LEASE, "nothing changes", |world| {
         world.leader() == Some(0) && voters(world) == [0, 1, 2]
     });
+}
+
+#[test]
+fn third_voter_stays_if_the_quorum_needs_it() {
+    let mut sim = start_cluster(2, 2, 0);
+    let [lost, third, spare] = [1, 2, 3].map(|host| sim.hosts[host].id);
+    sim.crash(1, CrashKind::Killed);
+    request_change(&mut sim, VoterChange::Add(third));
+    sim.wait_until(5 * SECOND, "the command succeeds", |world| {
+        matches!(world.last_reply, Some(Reply::Done { .. }))
+    });
+
+    request_change(&mut sim, VoterChange::Replace { old: lost, new: spare });
+    sim.wait_until(2 * CHANGE_BOUND, "the lost voter is replaced", |world| {
+        are_voters(world, &[0, 2, 3])
+    });
+}
+
+#[test]
+fn replacement_of_the_leader_waits_for_the_second_voter() {
+    let mut sim = start_cluster(2, 1, 0);
+    let (old, new) = (sim.hosts[0].id, sim.hosts[2].id);
+    sim.crash(1, CrashKind::Killed);
+    request_change(&mut sim, VoterChange::Replace { old, new });
+    sim.assert_holds(10 * SECOND, "the command waits", |world| world.last_reply.is_none());
+
+    sim.start(1);
+    sim.wait_until(10 * SECOND, "the command ends", |world| world.last_reply.is_some());
+    sim.wait_until(10 * SECOND, "the leader is replaced", |world| are_voters(world, &[1, 2]));
+}
+
+/// Without the dead voter, the successor cannot remove the former leader.
+#[test]
+fn abandoned_removal_restores_the_target_size() {
+    let mut sim = start_cluster(3, 0, 0);
+    sim.crash(2, CrashKind::Killed);
+    sim.advance(4 * LEASE);
+    let leader = sim.hosts[0].id;
+    request_change(&mut sim, VoterChange::Remove(leader));
+    sim.wait_until(5 * SECOND, "the removal is abandoned", |world| {
+        world.leader() == Some(1) && are_voters(world, &[0, 1, 2])
+    });
+    assert_eq!(sim.hosts[1].voters().target_size, 3);
+}
+
+#[test]
+fn loss_of_the_lease_leaves_a_published_change_unconfirmed() {
+    for removed in [0, 2] {
+        let mut sim = start_cluster(3, 0, 0);
+        sim.set_topology(&Topology::Split(vec![0, 1, 1]));
+        let id = sim.hosts[removed].id;
+        request_change(&mut sim, VoterChange::Remove(id));
+        sim.advance(2 * LEASE);
+        assert_eq!(sim.last_reply, Some(Reply::Refused(Refused::ChangeUnconfirmed)));
+    }
+}
+
+/// The followers have the change, but never learn that the leader has withdrawn it.
+#[test]
+fn withdrawn_change_can_be_completed_by_the_next_leader() {
+    let mut sim = start_cluster_with(Options { election_timeout: LEASE / 4, ..Options::quiet(5) });
+    let id = sim.hosts[4].id;
+    request_change(&mut sim, VoterChange::Remove(id));
+    while sim.hosts[1].voters().contains(id) && sim.last_reply.is_none() {
+        sim.advance(MS / 100);
+    }
+    sim.set_topology(&Topology::Split(vec![0, 1, 1, 1, 1]));
+    sim.wait_until(LEASE, "the change is withdrawn", |world| world.hosts[0].voters().contains(id));
+
+    sim.wait_until(FAILOVER_BOUND + CHANGE_BOUND, "the next leader keeps the change", |world| {
+        are_voters(world, &[0, 1, 2, 3])
+    });
+    assert_eq!(sim.last_reply, Some(Reply::Refused(Refused::ChangeUnconfirmed)));
+}
+
+#[test]
+fn loss_of_the_lease_leaves_a_drain_unconfirmed() {
+    let mut sim = start_cluster(3, 0, 0);
+    sim.set_topology(&Topology::Split(vec![0, 1, 1]));
+    sim.operate(0, Operation::Drain);
+    sim.advance(2 * LEASE);
+    assert_eq!(sim.last_reply, Some(Reply::Refused(Refused::DrainUnconfirmed)));
 }
 
 #[test]

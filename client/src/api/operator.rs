@@ -60,14 +60,15 @@ pub struct OperatorResponse {
 
 /// The response to a request that was refused or failed.
 ///
-/// Nothing has changed, unless `error_code` is `TIMEOUT`. An [`ErrorResponse`] also deserializes as
-/// this type.
+/// Nothing has changed, unless `error_code` is `TIMEOUT`, `started` is true, or a route for locks or
+/// jobs has returned status 503. An [`ErrorResponse`] also deserializes as this type.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RefusalResponse {
     /// Always false.
     #[serde(default)]
     pub accepted: bool,
-    /// Always false; omitted if the node is not the leader, or if the outcome is not known.
+    /// Whether a part of the command has taken effect. Omitted if the node is not the leader, or if
+    /// the outcome is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started: Option<bool>,
     /// A machine-readable code, such as `NO_QUORUM`.

@@ -331,7 +331,7 @@ impl LeaderState {
                 Stage::Requesting { .. } if current.cause == LossCause::Stopped => {}
                 Stage::CatchingUp { .. } | Stage::Requesting { .. } => {
                     let why = Refused::OtherCause { cause: cause.as_str() };
-                    current.reply(cx, Reply::Refused(why));
+                    current.reply_interrupted(cx, Reply::Refused(why));
                     self.transfer = None;
                 }
             }

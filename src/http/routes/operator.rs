@@ -125,6 +125,11 @@ pub(in crate::http) fn response(reply: &Reply, context: &RequestContext<'_>) -> 
         Reply::Refused(why @ (Refused::Resigning | Refused::WorkCommandInProgress)) => {
             refused_until_handover(refusal(code_of(why), why.to_string()), context)
         }
+        Reply::Refused(why) if why.has_partial_effect() => {
+            let body =
+                RefusalResponse { started: Some(true), ..refusal(code_of(why), why.to_string()) };
+            HttpResponse::json(StatusCode::CONFLICT, &body)
+        }
         Reply::Refused(why) | Reply::TryLater { why, .. } => {
             refused(StatusCode::CONFLICT, code_of(why), why.to_string())
         }

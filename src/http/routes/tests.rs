@@ -6,9 +6,9 @@ use crate::http::fixtures::{context, context_at, head, info_of};
 use crate::telemetry::fixtures::{self, NOW, id};
 use core::time::Duration;
 use hyper::Method;
-use ringrift_proto::node::Status;
 use ringrift_proto::node::status::{Health, Lease};
 use ringrift_proto::node::status::{LastRefutation, LinkQuality, ReachabilityRow, Refutation};
+use ringrift_proto::node::{Refused, Reply, Status};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -597,5 +597,20 @@ fn legacy_routes() {
         let response = orchestrator::gone(path).unwrap();
         assert_eq!(response.status, StatusCode::GONE);
         assert!(response.body.contains(command));
+    }
+}
+
+#[test]
+fn refusal_says_whether_the_command_has_partly_taken_effect() {
+    let status = fixtures::leader();
+    let info = info_of(&status);
+    for (refusal, started) in [
+        (Refused::DrainInProgress, Some(false)),
+        (Refused::DrainNotWritten, Some(true)),
+        (Refused::DrainUnconfirmed, None),
+    ] {
+        let response = operator::response(&Reply::Refused(refusal), &context(&status, &info));
+        assert_eq!(response.status, StatusCode::CONFLICT);
+        assert_eq!(json(&response)["started"].as_bool(), started, "{}", response.body);
     }
 }

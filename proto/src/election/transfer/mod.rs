@@ -252,6 +252,19 @@ impl Transfer {
         }
     }
 
+    /// Fails the command because this transfer cannot continue. `refusal` is the reply if nothing
+    /// has changed yet, which is never true of a drain: it is stored before its transfer begins.
+    pub(super) fn reply_interrupted(&mut self, cx: &mut Context, refusal: Reply) {
+        let reply = if self.cause == LossCause::Drained {
+            Reply::Refused(Refused::DrainUnconfirmed)
+        } else if self.is_searching() {
+            refusal
+        } else {
+            Reply::Refused(Refused::TransferUnconfirmed)
+        };
+        self.reply(cx, reply);
+    }
+
     /// Fails the pending `drain` command because the voter was resumed. Returns whether this
     /// transfer is a drain.
     pub(super) fn reply_resumed(&mut self, cx: &mut Context) -> bool {
