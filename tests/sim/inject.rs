@@ -266,6 +266,7 @@ impl World {
             self.run_supervisor(host, crash_kind);
         }
         self.checkers.replies.on_exit(host);
+        self.checkers.outcomes.on_exit(host);
         self.checkers.leases.on_lease_end(self.now, host);
         self.checkers.statuses.on_exit(host);
         self.mark_faulty(host, 0);

@@ -146,6 +146,10 @@ impl World {
         let lease = core.lease().map(|lease| lease.ends_at).filter(|end| local < *end);
         let term = core.leading_term();
         let reported = process.node.is_leader(local);
+        if core.is_confirmed() {
+            let result = self.checkers.outcomes.check_confirmed(self.now, core.voters().id);
+            self.check(result);
+        }
         match lease {
             _ if reported != lease.is_some() => {
                 let detail =

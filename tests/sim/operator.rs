@@ -234,6 +234,11 @@ impl World {
             _ => {}
         }
         self.check(result.map(|_| ()));
+        if let Some(process) = &self.hosts[host].process {
+            let record = process.node.core().record();
+            let result = self.checkers.outcomes.on_reply(self.now, command_id, &reply, record);
+            self.check(result);
+        }
         self.last_reply = Some(reply);
     }
 

@@ -49,7 +49,15 @@ impl World {
             .mutator
             .has(Mutation::ResumesAfterTimeoutNow)
             .then(|| Box::new(process.node.clone()));
+
+        let record = process.node.core().record();
+        let previous_voters = record.voters.clone();
+        if let Input::Command { command_id, command } = &input {
+            self.checkers.outcomes.on_command(host, *command_id, command, record);
+        }
         process.node.handle_input(now, input);
+        self.checkers.outcomes.on_voters(host, &previous_voters, process.node.core().voters());
+
         self.drain_after(host, before);
         if is_from_supervisor
             && self.coverage.count(CoveragePoint::PromiseReleased) > releases_before

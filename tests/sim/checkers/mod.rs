@@ -10,7 +10,7 @@
 //! | `retention`, `stability` | I7: a well-connected leader stays, during faults and after healing |
 //! | `liveness` | I8: a healed quorum elects a leader |
 //! | `preemptions` | I9: preemption is timely and rate-limited |
-//! | `statuses`, `replies` | I10: statuses and replies to operators are accurate |
+//! | `statuses`, `replies`, `outcomes` | I10: statuses and replies to operators are accurate |
 //! | `leader_work` | I11: leader work never overlaps |
 //! | `encoding` | I12: the encoding is canonical |
 //! | `agreement` | Healed hosts agree on the members and the leader |
@@ -23,6 +23,7 @@ pub(crate) mod encoding;
 pub(crate) mod leader_work;
 pub(crate) mod leases;
 pub(crate) mod liveness;
+pub(crate) mod outcomes;
 pub(crate) mod pre_votes;
 pub(crate) mod preemptions;
 pub(crate) mod promises;
@@ -52,6 +53,7 @@ pub(crate) struct Checkers {
     pub(crate) leases: leases::Leases,
     pub(crate) releases: releases::Releases,
     pub(crate) replies: replies::Replies,
+    pub(crate) outcomes: outcomes::Outcomes,
     pub(crate) preemptions: preemptions::Preemptions,
     pub(crate) leader_work: leader_work::LeaderWork,
     pub(crate) terms: terms::Terms,
@@ -73,6 +75,7 @@ impl Checkers {
             leases: leases::Leases::new(hosts),
             releases: releases::Releases::default(),
             replies: replies::Replies::default(),
+            outcomes: outcomes::Outcomes::default(),
             preemptions: preemptions::Preemptions::new(hosts, options),
             leader_work: leader_work::LeaderWork::default(),
             terms: terms::Terms::new(hosts),
