@@ -25,7 +25,8 @@ pub enum Exit {
     /// 64: the arguments or the configuration are invalid, so a restart will not help.
     Usage,
     /// 69: the node cannot bind its address, or another running node has its name. For client
-    /// commands: the node is unreachable or its response is invalid.
+    /// commands: the node is unreachable, its response is invalid, or the command has failed but may
+    /// have changed something.
     Unavailable,
     /// 70: an invariant was violated, which is a bug.
     Invariant,
@@ -125,6 +126,15 @@ impl Failure {
     /// Tells the user that the command failed before it changed anything.
     pub(crate) fn nothing_changed(mut self) -> Self {
         self.message += ". Nothing has changed";
+        self
+    }
+
+    /// Tells the user that the command may have taken effect, and which subcommand shows whether it
+    /// has (status 69).
+    pub(crate) fn outcome_unknown(mut self, listing: &str) -> Self {
+        self.exit = Exit::Unavailable;
+        self.message +=
+            &format!(". The command may still have taken effect: check `ringrift-p2p {listing}`");
         self
     }
 }

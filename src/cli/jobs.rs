@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::target::TargetArgs;
 use crate::exit::Failure;
-use crate::node_client::{admin, parse};
+use crate::node_client::{locks, parse};
 use crate::system::user_name::recorded_user;
 use crate::terminal::text::{or_dash, seconds};
 use crate::terminal::{Cell, ColorMode, Painter, Style, table_lines, with_header};
@@ -99,7 +99,7 @@ fn forget(job: LockName, user: Option<&str>, node: &TargetArgs) -> Result<String
     let mut request = JobsRequest::default();
     request.forget = Some(job.to_string());
     request.user = user;
-    match admin::post::<OperatorResponse>(node.as_target(), "/jobs", &request) {
+    match locks::post::<OperatorResponse>(node.as_target(), "/jobs", &request, "jobs") {
         Ok(_) => Ok(format!("forgot {job}, run as {}\n", users.join(", "))),
         Err(failure) if failure.has_code(ErrorCode::MethodNotAllowed) => {
             Err(Failure::unavailable("the node runs an earlier release: upgrade it"))

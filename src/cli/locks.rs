@@ -14,10 +14,10 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use super::confirm::confirm_off;
-use super::operator::post;
 use super::services;
 use super::target::{ShowArgs, TargetArgs, admin_command};
 use crate::exit::Failure;
+use crate::node_client::locks::{post, wait_for_leader};
 use crate::node_client::{NodeUrl, parse};
 use crate::state::services::{candidate_fault, is_healthy_name};
 use crate::state::stuck_holder::StuckHolder;
@@ -85,6 +85,12 @@ pub enum LockAction {
     },
 }
 
+/// How long `break` and `end-quarantine` wait for an election.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long `move` waits for an election, like a lock request without `timeout_seconds`.
+const MOVE_ELECTION_TIMEOUT: Duration = Duration::from_millis(900);
+
 /// How long a move may take in addition to the lock's TTL, which bounds the holder's grace period.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -106,7 +112,8 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
     let request = LockRequest { move_to: Some(to.to_string()), ..LockRequest::default() };
     // Read it first, because the former holder is no candidate for a moment after the move.
     let service = find_service(lock, node);
-    post(node, false, &format!("/locks/{lock}"), &request, |_: LockResponse| String::new())
+    wait_for_leader(node.as_target(), MOVE_ELECTION_TIMEOUT)?;
+    post::<LockResponse>(node.as_target(), &format!("/locks/{lock}"), &request, "locks")
         .map_err(|failure| explain_refusal(failure, service.as_ref(), to))?;
 
     let node = node.find()?;
@@ -115,7 +122,9 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
     let mut last_notice = None;
     let mut stuck = None;
     while start.elapsed() < timeout {
-        let (_, table) = node.read_as_admin::<ExtendedLocksResponse>("/locks")?;
+        let (_, table) = node
+            .read_as_admin::<ExtendedLocksResponse>("/locks")
+            .map_err(|failure| failure.outcome_unknown("locks"))?;
         if let Some(held) = table.locks.iter().find(|held| held.base.lock == lock.as_str()) {
             if held.base.holder == to.as_str() {
                 if let Some(note) = service.and_then(|service| failback_note(&service, to)) {
@@ -168,7 +177,7 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
         None => {
             "the holder may be a `once` job, which is not moved, or unreachable, in which case the \
                  lock has to expire. It may also have a process that cannot be killed, which is \
-                 reported after a minute"
+                 reported after a minute. If the leader has changed meanwhile, repeat the command"
                 .to_owned()
         }
     };
@@ -263,20 +272,36 @@ fn break_lock(lock: LockName, confirmed: &[String], node: &TargetArgs) -> Result
     );
     confirm_off(core::slice::from_ref(holder), confirmed, &prompt)?;
 
+    break_grant(lock, token, node)?;
+    Ok(format!("{holder} no longer holds {lock}\n"))
+}
+
+fn break_grant(lock: LockName, token: u64, node: &TargetArgs) -> Result<(), Failure> {
+    // Both the leader and the holder may have changed during the prompt.
+    wait_for_leader(node.as_target(), ELECTION_TIMEOUT)?;
+    let table_before = read_table(node);
+
     let mut request = LocksRequest::default();
     request.break_lock = Some(lock.to_string());
     request.token = Some(token);
-    post(node, false, "/locks", &request, |_: OperatorResponse| {
-        format!("{holder} no longer holds {lock}\n")
-    })
+    let refusal = match post::<OperatorResponse>(node.as_target(), "/locks", &request, "locks") {
+        Err(failure) if failure.has_code(ErrorCode::NotHeld) => failure,
+        result => return result.map(drop),
+    };
+
+    // If the leader's first reply is lost, the retransmission finds the lock broken already.
+    let Ok(table) = table_before else { return Err(refusal.outcome_unknown("locks")) };
+    let was_held =
+        table.locks.iter().any(|held| held.base.lock == lock.as_str() && held.base.token == token);
+    if was_held { Ok(()) } else { Err(refusal) }
 }
 
 fn end_quarantine(node: &TargetArgs) -> Result<String, Failure> {
     let mut request = LocksRequest::default();
     request.end_quarantine = true;
-    let mut out = post(node, false, "/locks", &request, |_: OperatorResponse| {
-        "locks are no longer quarantined\n".to_owned()
-    })?;
+    wait_for_leader(node.as_target(), ELECTION_TIMEOUT)?;
+    post::<OperatorResponse>(node.as_target(), "/locks", &request, "locks")?;
+    let mut out = "locks are no longer quarantined\n".to_owned();
 
     // The quarantine has ended, so the command must not fail if the table is unavailable.
     let Ok(table) = read_table(node) else { return Ok(out) };

@@ -178,7 +178,7 @@ fn describe_reload(before: &GossipKeys, response: &GossipKeys) -> String {
 
 /// Sends an admin command, and returns the response as formatted by `describe`, or as raw JSON if
 /// `json` is set. See [`admin::post`].
-pub(super) fn post<T: DeserializeOwned>(
+fn post<T: DeserializeOwned>(
     target: &TargetArgs,
     json: bool,
     path: &str,

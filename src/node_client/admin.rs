@@ -148,9 +148,13 @@ fn explain_refusal(
         _ => format!("{error_code}: {error}"),
     };
 
-    // A command that timed out may still take effect, so it does not count as refused.
-    let exit = if code == Some(ErrorCode::Timeout) { Exit::Unavailable } else { Exit::Refused };
+    let exit = if may_have_changed(&refusal.base) { Exit::Unavailable } else { Exit::Refused };
     Failure { error_code: code, ..Failure::new(exit, message) }
+}
+
+/// Returns whether a failed command may have taken effect, wholly or in part.
+pub(super) fn may_have_changed(refusal: &RefusalResponse) -> bool {
+    refusal.error_code() == Some(ErrorCode::Timeout) || refusal.started == Some(true)
 }
 
 /// Returns this process's command line with the program's full path, because `sudo` may have a PATH
@@ -195,6 +199,8 @@ mod tests {
         let timed_out = read(r#"{"error_code":"TIMEOUT","error":"no answer in time"}"#);
         let failure = refused("x", StatusCode::SERVICE_UNAVAILABLE, &timed_out, false);
         assert_eq!(failure.exit, Exit::Unavailable, "it may have changed something");
+        let partial = read(r#"{"started":true,"error_code":"NOT_READY","error":"c was removed"}"#);
+        assert_eq!(refused("x", StatusCode::CONFLICT, &partial, false).exit, Exit::Unavailable);
         let unauthorized = read(r#"{"error":"unauthorized"}"#);
         let failure = refused("x:1", StatusCode::UNAUTHORIZED, &unauthorized, false);
         assert!(failure.message.contains("run this there, or set RINGRIFT"), "{failure}");

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `target` | finds the node that the user has selected |
 //! | `admin` | sends admin commands, and explains refusals |
+//! | `locks` | changes the lock table |
 //! | `voters` | changes the voter set |
 //! | `work` | waits for a run of the leader's work |
 //! | `members` | reads and watches the member list |
 
 pub mod admin;
+pub mod locks;
 pub mod members;
 pub mod target;
 pub mod voters;
@@ -56,6 +58,8 @@ pub enum HttpError {
     InvalidResponse(String),
     /// No response arrived within this duration.
     Timeout(Duration),
+    /// The node has responded to a probe, but not to the command that followed.
+    Unanswered(String),
     /// The node does not allow this machine to read its API.
     Restricted,
     /// The listener demands the admin token, but is not known to be the node.
@@ -142,13 +146,15 @@ impl NodeUrl {
     /// # Errors
     /// Exit status 69 if the node is unreachable or its response is invalid.
     pub fn read<T: DeserializeOwned>(&self, path: &str) -> Result<(String, T), Failure> {
-        self.read_or_else(path, |status, _| self.unexpected(path, status))
+        self.read_or_else(path, |status, body| self.unexpected(path, status, body))
     }
 
     /// Like [`Self::read`], but sends the admin token. For reads that are part of an admin command.
     pub fn read_as_admin<T: DeserializeOwned>(&self, path: &str) -> Result<(String, T), Failure> {
         let token = token::find_for_client()?;
-        self.read_with(path, token.as_ref(), TIMEOUT, |status, _| self.unexpected(path, status))
+        self.read_with(path, token.as_ref(), TIMEOUT, |status, body| {
+            self.unexpected(path, status, body)
+        })
     }
 
     /// Like [`Self::read`], but calls `on_error_status` to build the error for a status other
@@ -167,10 +173,18 @@ impl NodeUrl {
         path: &str,
         delay: Duration,
     ) -> Result<(String, T), Failure> {
-        self.read_with(path, None, TIMEOUT + delay, |status, _| self.unexpected(path, status))
+        self.read_with(path, None, TIMEOUT + delay, |status, body| {
+            self.unexpected(path, status, body)
+        })
     }
 
-    fn unexpected(&self, path: &str, status: StatusCode) -> Failure {
+    fn unexpected(&self, path: &str, status: StatusCode, body: &[u8]) -> Failure {
+        if status == StatusCode::SERVICE_UNAVAILABLE
+            && let Ok(response) = parse::<ErrorResponse>(body)
+            && let Some(code) = response.error_code()
+        {
+            return Failure::unavailable(format!("{}: {}", code.as_str(), response.error));
+        }
         failure(
             &self.authority(),
             &HttpError::InvalidResponse(format!("GET {path} returned {status}")),
@@ -263,6 +277,10 @@ pub fn failure(addr: &str, error: &HttpError) -> Failure {
             Exit::Unavailable,
             format!("invalid response from {addr}: {error}; is another program using this port?"),
         ),
+        HttpError::Unanswered(cause) => {
+            let message = format!("{addr} did not respond to the command: {cause}");
+            return Failure::unavailable(message).outcome_unknown("status");
+        }
         HttpError::Restricted => (
             Exit::Unavailable,
             format!(
@@ -322,7 +340,17 @@ fn request_within(
             // timeout.
             send(TIMEOUT, node, &Method::HEAD, "/health", String::new(), None).await?;
         }
-        send(timeout, node, method, path, body, token).await
+
+        let is_command = *method == Method::POST;
+        match send(timeout, node, method, path, body, token).await {
+            Err(HttpError::InvalidResponse(cause)) if is_command => {
+                Err(HttpError::Unanswered(cause))
+            }
+            Err(HttpError::Timeout(waited)) if is_command => {
+                Err(HttpError::Unanswered(format!("timed out after {} s", waited.as_secs())))
+            }
+            result => result,
+        }
     })
     .map_err(HttpError::Connect)?
 }

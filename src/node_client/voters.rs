@@ -13,7 +13,7 @@ use ringrift_proto::election::MAX_TRANSFER_DURATION;
 use serde::de::DeserializeOwned;
 use std::time::Instant;
 
-use super::admin::refused;
+use super::admin::{may_have_changed, refused};
 use super::{HttpError, NodeUrl, failure, parse, raw_json, request};
 use crate::config::token;
 use crate::exit::Failure;
@@ -30,6 +30,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 ///
 /// Retries for up to [`CHANGE_TIMEOUT`] while there is no leader, another change is in progress, or a
 /// leader that is to be removed has no successor.
+///
+/// # Errors
+/// Exit status 69 if any attempt may have taken effect, and 75 if all were refused.
 pub fn post(
     node: &NodeUrl,
     change: &VoterChangeRequest,
@@ -38,6 +41,7 @@ pub fn post(
     let body = serde_json::to_string(change).unwrap_or_default();
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     let mut target = node.clone();
+    let mut is_in_doubt = false;
 
     loop {
         let addr = target.authority();
@@ -47,10 +51,14 @@ pub fn post(
                 Ok(response) => response,
                 // The leader that we were redirected to is unreachable. Ask the original node
                 // again, which will know its successor.
-                Err(_) if target != *node && !timed_out => {
+                Err(error) if target != *node && !timed_out => {
+                    is_in_doubt |= matches!(error, HttpError::Unanswered(_));
                     std::thread::sleep(RETRY_INTERVAL);
                     target = node.clone();
                     continue;
+                }
+                Err(_) if is_in_doubt => {
+                    return Err(unconfirmed(&format!("{addr} did not respond")));
                 }
                 Err(error) => return Err(failure(&addr, &error)),
             };
@@ -58,25 +66,23 @@ pub fn post(
             return Ok((raw_json(&response), parse_response(&addr, &response)?));
         }
 
-        let mut refusal: RefusalResponse = parse_response(&addr, &response)?;
-        if target != *node && status == StatusCode::UNAUTHORIZED {
-            let message = format!(
-                "only the node at {addr} can do this, and it accepts commands only from its own \
-                 machine: repeat the command there, or set {} here",
-                token::VARIABLE
-            );
-            return Err(Failure::refused(message));
-        }
+        let refusal: RefusalResponse = parse_response(&addr, &response)?;
         if !is_retryable(&refusal) || timed_out {
-            if refusal.error_code() == Some(ErrorCode::NotLeader)
-                && refusal.leader_id.clone().flatten().is_none()
-            {
-                refusal.error += ". Changing the voters requires a quorum. If it is lost \
-                    permanently, `ringrift-p2p voters` prints the `voters rescue` command that \
-                    recovers from that";
+            // The message of this refusal would claim that nothing has changed.
+            if is_in_doubt && !may_have_changed(&refusal) {
+                let code = refusal.error_code;
+                return Err(unconfirmed(&format!("{addr} refused a retry with {code}")));
             }
-            return Err(refused(&addr, status, &refusal, token.is_some()));
+            if target != *node && status == StatusCode::UNAUTHORIZED {
+                return Err(Failure::refused(format!(
+                    "only the node at {addr} can do this, and it accepts commands only from its \
+                     own machine: repeat the command there, or set {} here",
+                    token::VARIABLE
+                )));
+            }
+            return Err(refused(&addr, status, &with_quorum_advice(refusal), token.is_some()));
         }
+        is_in_doubt |= may_have_changed(&refusal);
 
         let redirect = refusal.address.clone().flatten();
         // Two nodes may briefly redirect to each other, so pause before all but the first redirect.
@@ -88,6 +94,20 @@ pub fn post(
             None => node.clone(),
         };
     }
+}
+
+fn unconfirmed(last_attempt: &str) -> Failure {
+    let message = format!("the change was not confirmed, and then {last_attempt}");
+    Failure::unavailable(message).outcome_unknown("voters")
+}
+
+fn with_quorum_advice(mut refusal: RefusalResponse) -> RefusalResponse {
+    let knows_leader = matches!(refusal.leader_id, Some(Some(_)));
+    if refusal.error_code() == Some(ErrorCode::NotLeader) && !knows_leader {
+        refusal.error += ". Changing the voters requires a quorum. If it is lost permanently, \
+            `ringrift-p2p voters` prints the `voters rescue` command that recovers from that";
+    }
+    refusal
 }
 
 fn parse_response<T: DeserializeOwned>(addr: &str, body: &[u8]) -> Result<T, Failure> {
@@ -114,18 +134,31 @@ fn is_retryable(refusal: &RefusalResponse) -> bool {
 ///
 /// A leader responds as soon as it accepts its own removal, which its successor then carries out.
 /// Stopping its node before that could cost the cluster its quorum.
-pub fn wait_until_removed(node: &NodeUrl, name: &str) -> bool {
+///
+/// # Errors
+/// Exit status 69 if the removal is neither complete nor pending. That is not a refusal, because
+/// leadership may have moved.
+pub fn wait_until_removed(node: &NodeUrl, name: &str) -> Result<bool, Failure> {
     let deadline = Instant::now() + LEADER_REMOVAL_TIMEOUT;
     while let Ok((_, current)) = node.read_as_admin::<VotersResponse>("/voters") {
         if current.voters.iter().all(|voter| voter.node_id != name) {
-            return true;
+            return Ok(true);
         }
-        if Instant::now() >= deadline {
+        // Until the deadline, `node` may not have heard of the removal yet.
+        if Instant::now() < deadline {
+            std::thread::sleep(RETRY_INTERVAL);
+            continue;
+        }
+
+        if current.next.is_some_and(|next| next.node_id == name) {
             break;
         }
-        std::thread::sleep(RETRY_INTERVAL);
+        return Err(Failure::unavailable(format!(
+            "{name} is still a voter, so do not stop its node. Its removal was cancelled, or too \
+             few of the other voters respond: check `ringrift-p2p voters`"
+        )));
     }
-    false
+    Ok(false)
 }
 
 /// Returns the known hosts that respond neither to gossip nor over HTTP.

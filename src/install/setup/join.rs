@@ -193,6 +193,7 @@ fn unreachable_failure(addr: &str, error: &HttpError) -> Failure {
     let reason = match error {
         HttpError::Timeout(_) => "timed out".to_owned(),
         HttpError::Connect(error) => error.to_string(),
+        HttpError::Unanswered(cause) => cause.clone(),
         other => return failure(addr, other),
     };
 

@@ -9,6 +9,7 @@
 //! covers more partitions.
 
 mod address_holder;
+mod admin_commands;
 mod check_net;
 mod forward;
 mod gray;
