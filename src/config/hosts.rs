@@ -55,8 +55,9 @@ group! {
         /// Whether this host may be promoted to replace a dead voter. With
         /// [`is_ephemeral`](#inventory-keys), the default is `false`.
         standby: bool = boolean(), or true, to_value only_false, "`true`";
-        /// Failure domain: a label shared by hosts that can fail together. A standby is never
-        /// promoted if that would newly give its zone a majority of the voters.
+        /// Failure domain: a label shared by hosts that can fail together. An automatic
+        /// replacement never gives a zone a new majority of the voters, but
+        /// [filling a vacancy can](members.md#changes-of-the-voter-set).
         zone: Option<String> = zone();
         /// GPU model, as free text. Hosts with a GPU [rank](../operations.md#which-voter-leads) above
         /// those without, which outweighs a numeric `priority`.
