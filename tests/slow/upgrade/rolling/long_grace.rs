@@ -53,7 +53,7 @@ fn assert_leads_steadily(cluster: &Cluster, leader: usize, lease_seconds: f64) {
     }
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn either_release_leads_with_a_grace_period_of_20_s() {
     let mut cluster = mixed_cluster("20s");
     let watch = cluster.watch();
@@ -71,7 +71,7 @@ fn either_release_leads_with_a_grace_period_of_20_s() {
 }
 
 /// A leader of 1.3.1 resigns at once with this grace period.
-#[test]
+#[test(part = "old-releases")]
 fn old_followers_keep_a_leader_with_a_grace_period_of_90_s() {
     let cluster = mixed_cluster("90s");
     assert_leads_steadily(&cluster, UPGRADED, 95.5);
