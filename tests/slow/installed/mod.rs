@@ -13,6 +13,7 @@ mod pages;
 mod prometheus;
 mod scraped;
 mod setup;
+mod timeline;
 mod unit;
 
 use std::path::{Path, PathBuf};

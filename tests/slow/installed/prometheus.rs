@@ -152,7 +152,7 @@ fn dashboard_queries_are_valid() {
         assert!(!used.is_empty(), "{query} uses no metric");
         let unknown: Vec<_> = used.difference(&known).collect();
         assert!(unknown.is_empty(), "{query}: {unknown:?}");
-        let query = serde_json::to_string(query).unwrap();
+        let query = serde_json::to_string(&query.replace("$__interval", "1m")).unwrap();
         rules.push_str(&format!("      - {{record: 'a:b', expr: {query}}}\n"));
     }
     let panels: Vec<_> = dashboard["panels"].as_array().unwrap().iter().collect();
