@@ -286,10 +286,12 @@ groups:
           runbook: docs/runbook.md#nodes-cannot-reach-each-other
       - alert: RingriftProblem
         # The excluded problems either have their own alert, or reflect an operator's decision. A program that keeps
-        # recovering and failing again may never reach its own alert.
+        # recovering and failing again may never reach its own alert. The rule avoids changes(), because
+        # VictoriaMetrics counts the first sample of a new node as a change.
         expr: >-
           max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|two_clusters|store_failed|leader_unhealthy|work_stop.*|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|holder_stuck|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
-          or max by (job, problem) (changes(ringrift_p2p_problem{problem="program_failing"}[5m])) > 0
+          or max by (job, problem) (max_over_time(ringrift_p2p_problem{problem="program_failing"}[5m])
+          - min_over_time(ringrift_p2p_problem{problem="program_failing"}[5m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

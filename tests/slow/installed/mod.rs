@@ -15,6 +15,7 @@ mod scraped;
 mod setup;
 mod timeline;
 mod unit;
+mod victoria_metrics;
 
 use std::path::{Path, PathBuf};
 
