@@ -6,6 +6,7 @@ mod browser;
 mod labels;
 mod large_cluster;
 mod leader_work;
+mod proxied;
 mod services;
 
 use browser::Browser;

@@ -25,6 +25,9 @@
   let token = "";
   let showAllObservers = false;
 
+  // The prefix of the node's routes, or null until it is known.
+  let apiPrefix = null;
+
   // DOM and formatting helpers. Data from a node is always inserted as text, never as markup.
   const humanize = text => String(text).replaceAll("_", " ");
 
@@ -138,12 +141,43 @@
     return at ? el("a", { href: at }, id) : id;
   }
 
+  function routeLink(path) {
+    return el("a", { href: apiPrefix + path }, path);
+  }
+
   // Polling.
+  function request(url) {
+    return fetch(url, { cache: "no-store", signal: AbortSignal.timeout(FETCH_TIMEOUT) });
+  }
+
+  // A proxy may serve all routes under the page's path, or only the page, with the rest at the root.
+  async function findApiPrefix() {
+    const prefix = location.pathname.replace(/\/+/g, "/").replace(/\/$/, "");
+    if (!prefix) return "";
+
+    const response = await request(`${prefix}/health`).catch(() => null);
+    if (response?.status === 404) return "";
+    if (response?.ok) {
+      const isJson = response.headers.get("content-type")?.startsWith("application/json");
+      return isJson && (await response.json()).node_id ? prefix : "";
+    }
+
+    // The node may just be down, while the root leads to a different one.
+    const atRoot = await request("/health");
+    const health = await atRoot.json();
+    if (health.node_id !== root.dataset.node) throw new Error(`${prefix}/health has failed`);
+    return "";
+  }
+
+  async function locateApi() {
+    apiPrefix = await findApiPrefix();
+    for (const link of document.querySelectorAll("footer a[href^='/']")) {
+      link.href = apiPrefix + link.getAttribute("href");
+    }
+  }
+
   async function get(path) {
-    const response = await fetch(path, {
-      cache: "no-store",
-      signal: AbortSignal.timeout(FETCH_TIMEOUT)
-    });
+    const response = await request(apiPrefix + path);
     if (!response.ok) throw new Error(`${path} returned ${response.status}`);
     return response.json();
   }
@@ -161,6 +195,7 @@
     const begun = performance.now();
     let pause = RETRY_INTERVAL;
     try {
+      if (apiPrefix === null) await locateApi();
       const [status, election, members, health] = await Promise.all(
         ["/status", "/election/status", "/members", "/health"].map(get)
       );
@@ -236,9 +271,10 @@
   }
 
   function subscribe() {
-    if (document.hidden || (source && source.readyState !== EventSource.CLOSED)) return;
+    if (document.hidden || apiPrefix === null) return;
+    if (source && source.readyState !== EventSource.CLOSED) return;
 
-    source = new EventSource("/events");
+    source = new EventSource(`${apiPrefix}/events`);
     const onEvent = event => {
       logEvent(event);
       refreshSoon();
@@ -711,7 +747,7 @@
 
   function showRest(node, rest) {
     node.hidden = !rest;
-    patch(node, [textNode(`and ${rest} more: `), el("a", { href: "/locks" }, "/locks")]);
+    patch(node, [textNode(`and ${rest} more: `), routeLink("/locks")]);
   }
 
   function renderLocks(status) {
@@ -1033,7 +1069,7 @@
 
     const rest = found.length - shown.length;
     $("more").hidden = !rest || !isExpanded;
-    patch($("more"), [textNode(`and ${rest} more: `), el("a", { href: "/members" }, "/members")]);
+    patch($("more"), [textNode(`and ${rest} more: `), routeLink("/members")]);
   }
 
   function matches(member, wanted) {
@@ -1259,7 +1295,7 @@
     try {
       const headers = { "content-type": "application/json" };
       if (mode === "token") headers.authorization = `Bearer ${token}`;
-      const response = await fetch(action.path, {
+      const response = await fetch(apiPrefix + action.path, {
         method: "POST",
         headers,
         body: action.body ? JSON.stringify(action.body(argument)) : "",
