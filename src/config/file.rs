@@ -204,6 +204,21 @@ fn find_with(
     ))
 }
 
+/// Returns the installed file that the search passed over in favour of `found`, if `found` is in
+/// the working directory and their contents may differ.
+#[must_use]
+pub fn hidden_by(found: &Path, env: &Env) -> Option<PathBuf> {
+    if found != Path::new(SEARCH_PATHS[0]) {
+        return None;
+    }
+
+    let installed = search_paths(env).skip(1).find(|path| path.exists())?;
+    match (read(found), read(&installed)) {
+        (Ok(found_bytes), Ok(installed_bytes)) if found_bytes == installed_bytes => None,
+        _ => Some(installed),
+    }
+}
+
 /// Reads and validates the file at `path`, along with its `node.json`.
 ///
 /// # Errors

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use self::net::NetArgs;
 use super::help::CONFIG_HELP;
-use crate::config::{self, Config, Env, LoadedConfig};
+use crate::config::{self, Config, ConfigErrors, Env, LoadedConfig};
 use crate::exit::Failure;
 use crate::install::restart::{self, Prediction, Service};
 use crate::install::setup::environment_file;
@@ -55,7 +55,7 @@ pub struct CheckArgs {
 /// start with it or could not lead. With `--net`, see also [`netcheck::run`].
 pub fn run(args: &CheckArgs) -> Result<(), Failure> {
     let shell_env = Env::from_process();
-    let mut loaded = config::open_for(args.config.as_deref(), args.node.as_deref(), &shell_env)?;
+    let mut loaded = open_config(args, &shell_env)?;
     config::may_run_hooks(&loaded.config, args.config.as_deref(), &shell_env)?;
 
     let is_installed_config = check::merge_installed_config(&mut loaded.config);
@@ -119,6 +119,28 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
         text += &line("warning", &warning);
     }
     print(&text)
+}
+
+/// Opens the configuration, and prints a note if the file that was found hides the installed one.
+fn open_config(args: &CheckArgs, env: &Env) -> Result<LoadedConfig, ConfigErrors> {
+    let result = config::open_for(args.config.as_deref(), args.node.as_deref(), env);
+    let path = match &result {
+        Ok(loaded) => &loaded.config.path,
+        Err(errors) => &errors.path,
+    };
+
+    let is_explicit = args.config.is_some() || env.config.is_some();
+    if !is_explicit
+        && let Some(found) = path
+        && let Some(installed) = config::hidden_by(found, env)
+    {
+        eprintln!(
+            "note: checking ./{}, not the installed file. To check that, add `--config {}`",
+            found.display(),
+            installed.display()
+        );
+    }
+    result
 }
 
 /// Describes the current voters, for when they differ from those in the file.

@@ -41,6 +41,15 @@ pub fn for_local_node(file: Option<&Path>, ttl: Duration) -> Result<Invitation, 
         )));
     }
 
+    // The advice to create a key would overwrite the one in use.
+    if config.gossip.key_file.is_none() && !status.gossip.keys.is_empty() {
+        return Err(Failure::usage(format!(
+            "the node uses a gossip key, but {} has no `gossip.key_file`. Specify the node's \
+             configuration file with --config",
+            source_of(&config)
+        )));
+    }
+
     let ip = own_address(&node, &status)?;
     if ip.is_loopback() {
         return Err(Failure::usage(format!(
@@ -140,8 +149,17 @@ pub fn closed_cluster_warning(file: Option<&Path>) -> Option<String> {
     ))
 }
 
+/// Names the file from which `config` was read.
+fn source_of(config: &Config) -> String {
+    match &config.path {
+        Some(path) => path.display().to_string(),
+        None => "the configuration".to_owned(),
+    }
+}
+
 /// Explains what to change in a cluster whose nodes do not need a key.
 fn no_key_error(config: &Config) -> Failure {
+    let source = source_of(config);
     let with_token = if config.gossip.key_file.is_some() {
         "remove `gossip.plaintext` from the configuration"
     } else {
@@ -159,7 +177,8 @@ fn no_key_error(config: &Config) -> Failure {
         )
     };
     Failure::usage(format!(
-        "this cluster does not require a gossip key, so it admits no machine with a token.\n  \
+        "according to {source}, this cluster does not require a gossip key, so it admits no \
+         machine with a token.\n  \
          To use tokens, {with_token}, as in {ENCRYPTION_GUIDE}.\n  \
          Otherwise, {without_token}"
     ))

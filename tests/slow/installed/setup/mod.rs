@@ -9,6 +9,7 @@ mod cluster;
 mod command;
 mod failures;
 mod foreign_files;
+mod hidden_file;
 mod host_names;
 mod hosts;
 mod keys;
