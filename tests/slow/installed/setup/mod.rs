@@ -20,6 +20,7 @@ mod own_file;
 mod readme;
 mod rebuild;
 mod returns;
+mod shrinking;
 mod workers;
 
 use core::time::Duration;
