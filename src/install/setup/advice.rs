@@ -14,6 +14,8 @@ pub(super) const ENCRYPTION_GUIDE: &str = "\"Encrypt a running cluster\" in docs
 
 pub(super) const CHANGE_GUIDE: &str = "\"Change a setting\" in docs/operations.md";
 
+pub(super) const SHRINK_GUIDE: &str = "\"Shrink from five voters to three\" in docs/operations.md";
+
 /// Formats the command that installs `file`, with those of `options` that apply to it.
 pub(super) fn config_command(file: &Path, options: &SetupOptions, layout: &Layout) -> String {
     // This pattern is exhaustive, so that a new option cannot be forgotten.

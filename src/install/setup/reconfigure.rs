@@ -8,6 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
+use super::advice::SHRINK_GUIDE;
 use super::configure::{bootstrap_step, local_files};
 use super::join::{self, Admission};
 use super::kept_data::KeptData;
@@ -198,16 +199,25 @@ impl<'a> ExistingMachine<'a> {
     /// Fails if `--voters` differs from the configuration, of which other machines may have copies.
     fn check_voter_count(&self) -> Result<(), Failure> {
         let Context { options, layout, .. } = self.context;
-        match options.voters {
-            Some(count) if count != self.config.election.voter_count => Err(refuse(&format!(
-                "--voters applies only to a new cluster, and {} is already set up. Set \
-                 `voter_count: {count}` under `election` in {} on every machine, and restart the \
-                 nodes one at a time",
-                self.name,
-                layout.config.display()
-            ))),
-            _ => Ok(()),
+        let Some(count) = options.voters else { return Ok(()) };
+        let configured = self.config.election.voter_count;
+        if count == configured {
+            return Ok(());
         }
+
+        let mut text = format!(
+            "--voters applies only to a new cluster, and {} is already set up. Set \
+             `voter_count: {count}` under `election` in {} on every machine, and restart the \
+             nodes one at a time",
+            self.name,
+            layout.config.display()
+        );
+        if count < configured {
+            text += &format!(". Then run `ringrift-p2p voters remove NAME`, as in {SHRINK_GUIDE}");
+        } else if self.config.hosts.values().any(|host| host.zone.is_some()) {
+            text += ". Then run `ringrift-p2p voters add NAME` for each new voter";
+        }
+        Err(refuse(&text))
     }
 
     /// Fails if `--non-voting` is given on a voter.
@@ -337,8 +347,17 @@ impl<'a> ExistingMachine<'a> {
             return Ok(Replacement::NotRequested);
         };
         let Some(node) = &self.running else {
+            let layout = self.context.layout;
+            let start = if layout.is_service() {
+                "sudo systemctl start ringrift-p2p".to_owned()
+            } else {
+                format!("{} run", layout.command())
+            };
+            // An interrupted `setup` may not have installed everything that the node needs.
             return Err(refuse(&format!(
-                "{name} can replace {old} only while its node is running"
+                "{name} can replace {old} only while its node is running. Start it with `{start}`, \
+                 and repeat this command. If the node does not start, first run this command \
+                 without --replace"
             )));
         };
         if [old, name].iter().all(|id| node.voters.contains_key(id.as_str())) {

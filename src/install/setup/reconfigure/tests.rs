@@ -150,6 +150,11 @@ fn voter_count_can_be_repeated_but_not_changed() {
     let voters = |count| SetupOptions { voters: Some(count), ..no_options() };
     assert!(machine.plan(&voters(5)).unwrap().steps.is_empty());
     assert_fails(machine.plan(&voters(7)), Exit::Refused, "voter_count: 7");
+    assert_fails(machine.plan(&voters(3)), Exit::Refused, "voters remove");
+
+    let with_zone = machine.config_text() + "hosts.b: {address: 10.0.0.2, zone: east}\n";
+    machine.fixture.install(&machine.fixture.layout.config, &with_zone);
+    assert_fails(machine.plan(&voters(7)), Exit::Refused, "voters add");
 }
 
 #[test]
@@ -305,6 +310,8 @@ fn clone_of_a_voter_can_be_non_voting_but_the_renamed_voter_cannot() {
 fn only_a_running_observer_replaces_a_voter() {
     let machine = Machine::managed(&own("b"));
     assert_fails(machine.plan(&replacing("a")), Exit::Refused, "only while its node is running");
+    let start = format!("`{} run`", machine.fixture.layout.command());
+    assert_fails(machine.plan(&replacing("a")), Exit::Refused, &start);
     let machine = machine.running(&["a", "b"], &["a"]);
     assert_fails(machine.plan(&replacing("a")), Exit::Refused, "already a voter");
     let machine = machine.running(&["a"], &["a"]);
