@@ -104,8 +104,8 @@ impl StoreLocation {
             Err(error) => return Err(error),
         };
         Err(io::Error::other(format!(
-            "{} was {change} while this node was running; restore it, or restart this node so that \
-             the leader readmits it as a new voter",
+            "{} was {change} while this node was running; restart this node so that the leader \
+             readmits it as a new voter, or move the original back if it was only renamed",
             self.path.display()
         )))
     }

@@ -13,7 +13,8 @@ fn leader_steps_down_while_data_directory_is_missing() {
     let (store, moved_store) = (cluster.store(leader), cluster.dir.path().join("aside"));
     fs::rename(&store, &moved_store).expect("rename failed");
     let reason = wait_store_failed(&cluster, leader);
-    assert!(reason.contains("was removed while this node was running; restore it"), "{reason}");
+    assert!(reason.contains("was removed while this node was running"), "{reason}");
+    assert!(reason.contains("move the original back") && !reason.contains("restore"), "{reason}");
     let successor = wait_leader_moved(&cluster, leader);
     assert!(log_of(&cluster, leader).contains("vote store probe failed"));
     fs::rename(&moved_store, &store).expect("rename failed");
