@@ -282,16 +282,24 @@ impl Problems<'_> {
         }
 
         let forget = admin_command(self.context, &format!("jobs forget {job} --user {user}"));
-        let rerun = format!("once --force {job} -- COMMAND");
-        let rerun = if is_root {
-            admin_command(self.context, &rerun)
-        } else {
-            format!("`ringrift-p2p {rerun}`")
-        };
+        // The summary does not include the job's window, so the fix covers both cases.
+        let forced = self.command_as(user, &format!("once --force {job} -- COMMAND"));
+        let unrecorded = self.command_as(user, &format!("lock {job} -- COMMAND"));
         let fix = format!(
-            "For its runs: `ringrift-p2p jobs {job}`. To run it again, as {user}: {rerun}. If it is retired: {forget}"
+            "For its runs: `ringrift-p2p jobs {job}`. To run it again, as {user}: {forced}. \
+             With a wide --within, that can cancel the next scheduled run, so use {unrecorded}, \
+             which leaves this warning until the next success. If the job is retired: {forget}"
         );
         self.add(Kind::JobFailed, text, fix);
+    }
+
+    /// Formats a command that `user` is to run.
+    fn command_as(&self, user: &str, command: &str) -> String {
+        if user == UserName::ROOT.as_str() {
+            admin_command(self.context, command)
+        } else {
+            format!("`ringrift-p2p {command}`")
+        }
     }
 
     fn report_full_history(&mut self, usage: &HistoryUsage) {

@@ -19,6 +19,9 @@ use crate::process::descendants::exit_code;
 use crate::telemetry::log_queue::write_before_exit;
 use crate::terminal::text::sanitize;
 
+/// With a longer deduplication window, a manual run may well cover the next scheduled one.
+const WIDE_WINDOW: Duration = Duration::from_secs(60);
+
 pub(super) fn exit_for_signal(signal: Signal) -> Exit {
     propagate(exit_code(None, Some(signal as i32)), signal == Signal::SIGINT)
 }
@@ -76,10 +79,21 @@ pub(super) fn not_acquired(config: &Config, reason: &str, has_command: bool) -> 
 
 pub(super) fn skipped(config: &Config, response: &ExtendedLockResponse) -> Result<Exit, Failure> {
     let name = &config.name;
+    let within = config.job.map_or(Duration::ZERO, |job| job.within);
+    let caveat = if within > WIDE_WINDOW {
+        format!(
+            ". A forced run cancels any run that is due in the next {}; to avoid that, use \
+             `ringrift-p2p lock {name} -- COMMAND`",
+            format_duration(within)
+        )
+    } else {
+        String::new()
+    };
+
     if response.base.error_code() == Some(ErrorCode::TooOld) {
         return Err(Failure::refused(format!(
             "skipped job {name}: this invocation is older than its recorded history, so it may or \
-             may not have run; check this machine's clock, or use --force to run it now"
+             may not have run; check this machine's clock, or use --force to run it now{caveat}"
         )));
     }
 
@@ -97,7 +111,7 @@ pub(super) fn skipped(config: &Config, response: &ExtendedLockResponse) -> Resul
     {
         return Err(Failure::refused(format!(
             "skipped job {name}: its run {} did not finish ({}), and --no-retry forbids another; \
-             use --force to run it",
+             use --force to run it{caveat}",
             format_node_and_time(run),
             sanitize(&run.outcome).replace('_', " "),
         )));
@@ -112,13 +126,13 @@ pub(super) fn skipped(config: &Config, response: &ExtendedLockResponse) -> Resul
     }
 
     if response.repeated {
-        let within = format_duration(config.job.map_or(Duration::ZERO, |job| job.within));
+        let within = format_duration(within);
         note(&format!(
             "warning: {message}. This machine requested the same run twice: if the job is due \
-             more often than every {within}, lower --within; to run it again now, use --force"
+             more often than every {within}, lower --within; to run it again now, use --force{caveat}"
         ));
     } else if io::stderr().is_terminal() {
-        note(&format!("{message}; use --force to run it again"));
+        note(&format!("{message}; use --force to run it again{caveat}"));
     }
     Ok(Exit::Success)
 }

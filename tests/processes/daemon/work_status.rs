@@ -54,6 +54,8 @@ fn failed_job_is_a_warning_until_rerun_or_forgotten() {
         let problem = fixture.expect(&ALL, "job_failed", &["report", NAMES[follower], "status 1"]);
         assert_eq!(fixture.run(OBSERVER, "status --check").0, Some(0));
         fixture.apply_fix(OBSERVER, &problem, "jobs report", "");
+        fixture.apply_fix(OBSERVER, &problem, "lock report", "");
+        fixture.expect(&ALL, "job_failed", &["report"]);
         fixture.apply_fix(OBSERVER, &problem, repair, "");
         fixture.wait_healthy();
     }

@@ -3,6 +3,7 @@
 use rustix::process::{Signal, kill_process_group};
 
 use support::daemon::lock_command::{IDLE, Machine, finish, is_running, is_stopped, kill, parent};
+use support::documents::Markdown;
 use support::process::Process;
 use support::wait_for;
 
@@ -24,6 +25,36 @@ fn finished_job_is_skipped_unless_forced() {
         machine.run(&format!("{once} --force -- echo ran")),
         (0, "ran\n".to_owned(), String::new())
     );
+}
+
+#[test]
+fn advised_rerun_of_a_job_with_a_wide_window_records_no_run() {
+    let machine = Machine::new();
+    let commands = Markdown::read("docs/runbook.md").section("A job failed").code_lines();
+    let rerun = commands.iter().find(|line| line.starts_with("ringrift-p2p lock")).unwrap();
+    let script = rerun.replace("ringrift-p2p", "$P").replace("COMMAND", "echo ran");
+    assert_eq!(machine.run(&script).1, "ran\n");
+
+    let scheduled = "$P once --within 20h backup -- echo ran";
+    assert_eq!(machine.run(scheduled).1, "ran\n");
+
+    let (_, _, log) = machine.run(scheduled);
+    assert!(log.contains(rerun), "{log}");
+    let (_, _, log) = machine.run("$P once backup -- true");
+    assert!(!log.contains(rerun), "{log}");
+}
+
+#[test]
+fn killing_the_command_cancels_the_run() {
+    let machine = Machine::new();
+    let once = machine.hold("once nightly", IDLE);
+    let waiter = machine.start("$P once nightly -- echo took over");
+    machine.wait_for_waiter();
+
+    kill(machine.command_pid(), Signal::TERM);
+    assert_eq!(finish(once).0, 143);
+    assert_eq!(finish(waiter).1, "");
+    assert_eq!(machine.outcome("nightly"), ("finished".to_owned(), Some(143)));
 }
 
 #[test]
