@@ -6,7 +6,7 @@ token=${RINGRIFT_CLUSTER_AUTH_TOKEN:-$(cat "${RINGRIFT_CLUSTER_AUTH_TOKEN_FILE:-
 
 # Sends the current leader to the local orchestrator.
 notify() {
-    body=$(curl -s -m 5 localhost:8771/leader | jq -ce '{leader_id, leader_term: .term}') || return
+    body=$(curl -s --noproxy '*' -m 5 localhost:8771/leader | jq -ce '{leader_id, leader_term: .term}') || return
     leader=$(echo "$body" | jq -r .leader_id)
     case $RINGRIFT_HOOK/$leader in
     # The leader's own orchestrator is notified once it has been restarted as the leader.
@@ -16,7 +16,7 @@ notify() {
     esac
     # Pass the token on standard input, because every user can see arguments.
     printf 'Authorization: Bearer %s\nContent-Type: application/json\n' "$token" |
-        curl -sSf -m 5 -o /dev/null -H @- -d "$body" "localhost:8770/election/$action"
+        curl -sSf --noproxy '*' -m 5 -o /dev/null -H @- -d "$body" "localhost:8770/election/$action"
 }
 
 # Retries, because either program may still be starting.
@@ -50,7 +50,7 @@ watch)
     while sleep 3; do
         systemctl is-active --quiet ringrift-python-leader && continue
         # A restart of the node also restarts the watcher, unless on_lose stops it in time.
-        curl -sf -m 5 -o /dev/null localhost:8771/leader || continue
+        curl -sf --noproxy '*' -m 5 -o /dev/null localhost:8771/leader || continue
         # This job mode never cancels a stop or a restart that is in progress.
         start_leader --job-mode=fail
     done

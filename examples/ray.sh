@@ -22,8 +22,8 @@ worker)
   export RAY_gcs_rpc_server_reconnect_timeout_s=10
   while sleep 1; do
     # On the leader, the head also acts as a worker.
-    curl -sf -o /dev/null localhost:8770/leader && continue
-    leader=$(curl -s localhost:8770/leader | jq -r '.address // empty')
+    curl -sf --noproxy '*' -o /dev/null localhost:8770/leader && continue
+    leader=$(curl -s --noproxy '*' localhost:8770/leader | jq -r '.address // empty')
     test -z "$leader" || ray start --address "${leader%:*}:$port" --block "$@"
   done
   ;;

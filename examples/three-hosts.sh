@@ -72,7 +72,7 @@ END
   started+=($!)
   alerts_hint="List the Prometheus alerts. A partitioned host raises two after 5 minutes:
 
-  curl -s http://$prometheus_address/api/v1/alerts | jq '.data.alerts[].labels.alertname'
+  curl -s --noproxy '*' http://$prometheus_address/api/v1/alerts | jq '.data.alerts[].labels.alertname'
 
 In a browser: http://$net.1:8770 and http://$prometheus_address"
 else

@@ -363,3 +363,26 @@ fn links_in_the_alert_rules_are_recorded() {
         );
     }
 }
+
+/// curl sends even a request for localhost to the proxy in `http_proxy`.
+#[test]
+fn examples_and_health_checks_bypass_proxies() {
+    let mut commands = Vec::new();
+    for script in files("examples", ".sh") {
+        commands.extend(text(&script).lines().map(str::to_owned));
+    }
+    for page in documents() {
+        for line in Markdown::read(&page).code_lines() {
+            let is_check = line.contains("curl -f") || line.ends_with("/health");
+            let is_sample_request = line.contains("curl -i");
+            if is_check && !is_sample_request {
+                commands.push(line);
+            }
+        }
+    }
+
+    commands.retain(|command| command.contains("curl -") && command.contains("localhost"));
+    assert!(commands.len() > 10, "{commands:#?}");
+    commands.retain(|command| !command.contains("--noproxy '*'"));
+    assert!(commands.is_empty(), "{commands:#?}");
+}
