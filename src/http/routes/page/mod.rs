@@ -25,10 +25,10 @@ use crate::telemetry::events::kinds;
 
 /// The markup with its style and script inlined, and `{placeholders}` for per-node values.
 static PAGE: LazyLock<String> = LazyLock::new(|| {
-    let style = include_str!("page.css");
+    let style = compact(include_str!("page.css")).replace(";\n", ";").replace("{\n", "{");
     let script = include_str!("page.js");
     let markup = include_str!("page.html");
-    compact(&markup.replacen("{style}", style, 1).replacen("{script}", script, 1))
+    compact(&markup.replacen("{style}", &style, 1).replacen("{script}", script, 1))
 });
 
 /// The `Content-Security-Policy` header.
