@@ -4,38 +4,62 @@
 //! not a leader has received it. Only a command that was never sent has certainly changed nothing.
 
 use core::time::Duration;
+use hyper::{Method, StatusCode};
 use ringrift_client::api::{ElectionStatusResponse, ErrorCode};
 use ringrift_proto::node::Refused;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Instant;
 
-use super::admin;
 use super::target::Target;
+use super::{NodeUrl, admin, failure, parse, request};
+use crate::config::token;
 use crate::exit::Failure;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Waits until the node knows a leader. If the node cannot be asked, the command that follows
-/// reports why.
+/// Waits until a node through which the command will pass knows a leader.
 ///
 /// # Errors
-/// Exit status 75 if there is still no leader after `timeout`.
+/// Exit status 75 if there is still no leader after `timeout`, and 69 if the node is unreachable.
 pub fn wait_for_leader(target: Target<'_>, timeout: Duration) -> Result<(), Failure> {
-    let Ok(node) = target.find() else { return Ok(()) };
     let deadline = Instant::now() + timeout;
-
-    while let Ok((_, status)) = node.read_as_admin::<ElectionStatusResponse>("/election/status")
-        && status.leader_id.is_none()
-    {
+    while is_leaderless(target)? {
         if Instant::now() >= deadline {
             let refusal = Refused::NoLeader;
-            let failure = Failure::refused(format!("{}: {refusal}", refusal.code()));
-            return Err(failure.nothing_changed());
+            let message = format!("{}: {refusal}", refusal.code());
+            return Err(Failure::refused(message).nothing_changed());
         }
         std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
+}
+
+fn is_leaderless(target: Target<'_>) -> Result<bool, Failure> {
+    if target.name().is_none() {
+        return reports_no_leader(&target.find()?);
+    }
+
+    // The local node forwards the command, so the named one need not be reachable from here. If
+    // neither responds, the command itself reports why.
+    let local = reports_no_leader(&target.local()?);
+    if local == Ok(false) {
+        return Ok(false);
+    }
+    let named = target.find().and_then(|node| reports_no_leader(&node));
+    Ok(named.or(local).unwrap_or(false))
+}
+
+fn reports_no_leader(node: &NodeUrl) -> Result<bool, Failure> {
+    let token = token::find_for_client()?;
+    match request(node, &Method::GET, "/election/status", String::new(), token.as_ref()) {
+        Ok((StatusCode::OK, body)) => {
+            Ok(parse::<ElectionStatusResponse>(&body).is_ok_and(|view| view.leader_id.is_none()))
+        }
+        // The command will be rejected too, with a more useful message.
+        Ok(_) => Ok(false),
+        Err(error) => Err(failure(&node.authority(), &error)),
+    }
 }
 
 /// Sends a command. `listing` is the subcommand that shows whether it has taken effect.
