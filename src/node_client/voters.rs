@@ -66,21 +66,25 @@ pub fn post(
             return Ok((raw_json(&response), parse_response(&addr, &response)?));
         }
 
-        let refusal: RefusalResponse = parse_response(&addr, &response)?;
+        let mut refusal: RefusalResponse = parse_response(&addr, &response)?;
         if !is_retryable(&refusal) || timed_out {
-            // The message of this refusal would claim that nothing has changed.
-            if is_in_doubt && !may_have_changed(&refusal) {
-                let code = refusal.error_code;
-                return Err(unconfirmed(&format!("{addr} refused a retry with {code}")));
-            }
             if target != *node && status == StatusCode::UNAUTHORIZED {
-                return Err(Failure::refused(format!(
+                let failure = Failure::refused(format!(
                     "only the node at {addr} can do this, and it accepts commands only from its \
                      own machine: repeat the command there, or set {} here",
                     token::VARIABLE
-                )));
+                ));
+                return Err(if is_in_doubt { failure.outcome_unknown("voters") } else { failure });
             }
-            return Err(refused(&addr, status, &with_quorum_advice(refusal), token.is_some()));
+
+            // The node's message may claim that nothing has changed, so it is left out.
+            let advice = quorum_advice(&refusal);
+            if is_in_doubt && !may_have_changed(&refusal) {
+                let code = refusal.error_code;
+                return Err(unconfirmed(&format!("{addr} refused a retry with {code}{advice}")));
+            }
+            refusal.error += advice;
+            return Err(refused(&addr, status, &refusal, token.is_some()));
         }
         is_in_doubt |= may_have_changed(&refusal);
 
@@ -101,13 +105,14 @@ fn unconfirmed(last_attempt: &str) -> Failure {
     Failure::unavailable(message).outcome_unknown("voters")
 }
 
-fn with_quorum_advice(mut refusal: RefusalResponse) -> RefusalResponse {
+/// Returns the sentences to append to a refusal for lack of a leader.
+fn quorum_advice(refusal: &RefusalResponse) -> &'static str {
     let knows_leader = matches!(refusal.leader_id, Some(Some(_)));
-    if refusal.error_code() == Some(ErrorCode::NotLeader) && !knows_leader {
-        refusal.error += ". Changing the voters requires a quorum. If it is lost permanently, \
-            `ringrift-p2p voters` prints the `voters rescue` command that recovers from that";
+    if refusal.error_code() != Some(ErrorCode::NotLeader) || knows_leader {
+        return "";
     }
-    refusal
+    ". Changing the voters requires a quorum. If it is lost permanently, `ringrift-p2p voters` \
+     prints the `voters rescue` command that recovers from that"
 }
 
 fn parse_response<T: DeserializeOwned>(addr: &str, body: &[u8]) -> Result<T, Failure> {
@@ -136,29 +141,32 @@ fn is_retryable(refusal: &RefusalResponse) -> bool {
 /// Stopping its node before that could cost the cluster its quorum.
 ///
 /// # Errors
-/// Exit status 69 if the removal is neither complete nor pending. That is not a refusal, because
-/// leadership may have moved.
+/// Exit status 69 unless the removal is known to be complete or pending. That is not a refusal,
+/// because leadership may have moved.
 pub fn wait_until_removed(node: &NodeUrl, name: &str) -> Result<bool, Failure> {
     let deadline = Instant::now() + LEADER_REMOVAL_TIMEOUT;
-    while let Ok((_, current)) = node.read_as_admin::<VotersResponse>("/voters") {
-        if current.voters.iter().all(|voter| voter.node_id != name) {
+    let last_read = loop {
+        let read = node.read_as_admin::<VotersResponse>("/voters");
+        if let Ok((_, current)) = &read
+            && current.voters.iter().all(|voter| voter.node_id != name)
+        {
             return Ok(true);
         }
         // Until the deadline, `node` may not have heard of the removal yet.
-        if Instant::now() < deadline {
-            std::thread::sleep(RETRY_INTERVAL);
-            continue;
+        if Instant::now() >= deadline {
+            break read;
         }
+        std::thread::sleep(RETRY_INTERVAL);
+    };
 
-        if current.next.is_some_and(|next| next.node_id == name) {
-            break;
-        }
-        return Err(Failure::unavailable(format!(
-            "{name} is still a voter, so do not stop its node. Its removal was cancelled, or too \
-             few of the other voters respond: check `ringrift-p2p voters`"
-        )));
+    let (_, current) = last_read.map_err(|failure| failure.outcome_unknown("voters"))?;
+    if current.next.is_some_and(|next| next.node_id == name) {
+        return Ok(false);
     }
-    Ok(false)
+    Err(Failure::unavailable(format!(
+        "{name} is still a voter, so do not stop its node. Its removal was cancelled, or too few \
+         of the other voters respond: check `ringrift-p2p voters`"
+    )))
 }
 
 /// Returns the known hosts that respond neither to gossip nor over HTTP.

@@ -139,7 +139,7 @@ impl Outcomes {
             }
         }
 
-        // Automatic replacements keep the target size, so the host is acting on a refused command.
+        // No automatic rule resizes a cluster of fixed size, so the host is acting on a refused command.
         for (&command_id, (requested, _)) in self.refused.iter().rev() {
             if is_resized && requested.host == host {
                 return Some((command_id, requested));

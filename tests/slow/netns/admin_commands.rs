@@ -9,7 +9,7 @@ use super::Scene;
 use support::cluster::{Cluster, Timing};
 use support::daemon::lock_api::{get, tcp_client};
 use support::network::{Links, address};
-use support::process::Process;
+use support::process::{Process, program};
 use support::{NAMES, wait_for};
 
 /// Long enough that a command which starts after a partition still finds the leader.
@@ -59,12 +59,16 @@ fn commands_without_a_leader_keep_their_statuses() {
 
     let remove = start(cluster, 0, &format!("voters remove {} --yes", NAMES[1]));
     assert_exit(start(cluster, 0, &format!("locks move db {}", NAMES[1])), 75, "NO_LEADER");
+    let mut by_name = program(cluster.net(0));
+    by_name.args(["locks", "end-quarantine", "--node", NAMES[1]]);
+    let by_name = Process::start(by_name, cluster.dir.path(), "by-name");
     assert_exit(start(cluster, 0, "locks break db"), 69, "NO_LEADER");
     assert_exit(start(cluster, 0, "jobs forget report"), 69, "NO_LEADER");
 
     let started_at = Instant::now();
     assert_exit(start(cluster, 0, "locks end-quarantine"), 75, "NO_LEADER");
     assert!(started_at.elapsed() >= Duration::from_secs(5), "it should wait for an election");
+    assert_exit(by_name, 75, "NO_LEADER");
     assert_exit(remove, 75, "NOT_LEADER");
 }
 
@@ -111,4 +115,19 @@ fn abandoned_removal_of_the_leader_fails() {
     let command = format!("voters remove {} --yes", NAMES[scene.leader]);
     assert_exit(start(&scene.cluster, scene.leader, &command), 69, "is still a voter");
     assert_eq!(get(&scene.cluster, successor, "/voters")["wanted"], 3);
+}
+
+#[test]
+fn removal_of_the_leader_fails_if_its_outcome_cannot_be_read() {
+    let mut scene = Scene::settled(3, TIMING);
+    let [successor, lost] = scene.others();
+    scene.cluster.kill(lost);
+    let command = format!("voters remove {} --yes", NAMES[scene.leader]);
+    let command = start(&scene.cluster, scene.leader, &command);
+    wait_for("the handover", || {
+        scene.cluster.agreed(&[scene.leader, successor]).filter(|&(leader, _)| leader == successor)
+    });
+
+    scene.cluster.kill(scene.leader);
+    assert_exit(command, 69, "may still have taken effect");
 }
