@@ -81,8 +81,9 @@ fn page_uses_the_root_unless_its_own_path_leads_to_a_node() {
          location = /index.html {{ proxy_pass http://{node}/; }}
          location = /alias/ {{ proxy_pass http://{node}/; }}
          location /catch-all/ {{ rewrite ^ / break; proxy_pass http://{node}; }}
-         location = /guarded/ {{ proxy_pass http://{node}/; }}
+         location = /guarded/ {{ proxy_pass http://{other}/; }}
          location /guarded/ {{ return 403; }}
+         location ~ /health$ {{ rewrite ^ /health break; proxy_pass http://{node}; }}
          location /other/ {{ proxy_pass http://{other}/; }}
          location = /down/ {{ proxy_pass http://{other}/; }}
          location /down/ {{ return 502; }}"

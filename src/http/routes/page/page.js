@@ -155,18 +155,23 @@
     const prefix = location.pathname.replace(/\/+/g, "/").replace(/\/$/, "");
     if (!prefix) return "";
 
-    const response = await request(`${prefix}/health`).catch(() => null);
-    if (response?.status === 404) return "";
-    if (response?.ok) {
-      const isJson = response.headers.get("content-type")?.startsWith("application/json");
-      return isJson && (await response.json()).node_id ? prefix : "";
+    const response = await request(`${prefix}/status`).catch(() => null);
+    if (response && response.status < 500) {
+      return nodeIdIn(await response.text()) ? prefix : "";
     }
 
     // The node may just be down, while the root leads to a different one.
-    const atRoot = await request("/health");
-    const health = await atRoot.json();
-    if (health.node_id !== root.dataset.node) throw new Error(`${prefix}/health has failed`);
-    return "";
+    const atRoot = await request("/status");
+    if (nodeIdIn(await atRoot.text()) === root.dataset.node) return "";
+    throw new Error(`${prefix}/status has failed`);
+  }
+
+  function nodeIdIn(body) {
+    try {
+      return JSON.parse(body).node_id;
+    } catch {
+      return null;
+    }
   }
 
   async function locateApi() {
