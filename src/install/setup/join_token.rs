@@ -29,8 +29,27 @@ pub(super) fn local_token(file: Option<&Path>) -> Result<Invitation, Failure> {
 
 /// Creates a token for the node running on this machine.
 pub fn for_local_node(file: Option<&Path>, ttl: Duration) -> Result<Invitation, Failure> {
-    let mut config = config::open(file, &Env::from_process())?.config;
-    let node = local(file)?;
+    let env = Env::from_process();
+    let config = config::open(file, &env)?.config;
+    let source = source_of(&config);
+    let hidden = match &config.path {
+        Some(found) if file.is_none() && env.config.is_none() => config::hidden_by(found, &env),
+        _ => None,
+    };
+
+    let mut result = for_node(&local(file)?, config, ttl);
+    if let Err(failure) = &mut result
+        && let Some(installed) = hidden
+    {
+        failure.message += &format!(
+            "\nnote: ./{source} was read, not the installed file. To use that, add `--config {}`",
+            installed.display()
+        );
+    }
+    result
+}
+
+fn for_node(node: &NodeUrl, mut config: Config, ttl: Duration) -> Result<Invitation, Failure> {
     let (_, status) = node.read::<StatusResponse>("/status")?;
     if config.gossip.requires_key()
         && status.gossip.plaintext.as_deref() != Some(PlaintextPolicy::Deny.as_str())
@@ -50,7 +69,7 @@ pub fn for_local_node(file: Option<&Path>, ttl: Duration) -> Result<Invitation, 
         )));
     }
 
-    let ip = own_address(&node, &status)?;
+    let ip = own_address(node, &status)?;
     if ip.is_loopback() {
         return Err(Failure::usage(format!(
             "other machines cannot reach this node, because its address is {ip}"

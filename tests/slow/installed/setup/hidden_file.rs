@@ -50,7 +50,11 @@ fn invite_names_the_file_that_has_no_key() {
     assert!(!succeeded && output.contains(LOCAL) && !output.contains("keygen"), "{output}");
     a.run_ok(&format!("ringrift-p2p invite --config {CONFIG}"));
 
+    a.write(LOCAL, &format!("{WITHOUT_KEY}gossip.key_file: /nonexistent\n"));
+    assert_eq!(outcome(&a, "ringrift-p2p invite"), (64, true));
+
     // The node now reads the local file too, so it really has no key.
+    a.write(LOCAL, WITHOUT_KEY);
     a.restart(&mut node);
     a.wait_output("ringrift-p2p invite", "keygen");
     a.wait_output("ringrift-p2p invite", LOCAL);
