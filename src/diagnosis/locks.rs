@@ -287,8 +287,8 @@ impl Problems<'_> {
         let unrecorded = self.command_as(user, &format!("lock {job} -- COMMAND"));
         let fix = format!(
             "For its runs: `ringrift-p2p jobs {job}`. To run it again, as {user}: {forced}. \
-             With a wide --within, that can cancel the next scheduled run, so use {unrecorded}, \
-             which leaves this warning until the next success. If the job is retired: {forget}"
+             That skips any run that is due inside its --within window. To avoid that, use \
+             {unrecorded}, which leaves this warning until the next success. If the job is retired: {forget}"
         );
         self.add(Kind::JobFailed, text, fix);
     }

@@ -82,7 +82,7 @@ pub(super) fn skipped(config: &Config, response: &ExtendedLockResponse) -> Resul
     let within = config.job.map_or(Duration::ZERO, |job| job.within);
     let caveat = if within > WIDE_WINDOW {
         format!(
-            ". A forced run cancels any run that is due in the next {}; to avoid that, use \
+            ". Any run that is due within {} of a forced one is skipped; to avoid that, use \
              `ringrift-p2p lock {name} -- COMMAND`",
             format_duration(within)
         )

@@ -138,7 +138,8 @@ pub struct OnceArgs {
     pub no_retry: bool,
     /// Run the job even if it has already run in this window
     ///
-    /// It still waits for a run that is in progress, and is never superseded.
+    /// It still waits for a run that is in progress, and is never superseded. A scheduled run that is
+    /// due within --within of a forced one is skipped.
     #[arg(long)]
     pub force: bool,
     /// The arguments shared with `lock`.

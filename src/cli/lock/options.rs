@@ -250,7 +250,7 @@ fn parse_probe(text: &str) -> Result<ServiceProbe, String> {
         },
         Some(scheme) => Err(format!(
             "--health supports only http:// URLs; for {scheme}://, use a command such as \
-             --health 'curl -fsS URL'"
+             --health \"curl -fsS --noproxy '*' URL\""
         )),
     }
 }

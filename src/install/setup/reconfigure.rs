@@ -213,7 +213,7 @@ impl<'a> ExistingMachine<'a> {
             layout.config.display()
         );
         if count < configured {
-            text += &format!(". Then run `ringrift-p2p voters remove NAME`, as in {SHRINK_GUIDE}");
+            text += &format!(". A lower count also needs `voters remove`: follow {SHRINK_GUIDE}");
         } else if self.config.hosts.values().any(|host| host.zone.is_some()) {
             text += ". Then run `ringrift-p2p voters add NAME` for each new voter";
         }
