@@ -7,6 +7,7 @@
 //!    still be pending.
 //!
 //! To tell who has made a change, the checker follows each voter set from the one that it replaces.
+//! It does not check changes of address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
