@@ -28,7 +28,7 @@ wait_until 'systemctl status ringrift-p2p | grep -E "(leader|following [abc]) in
 ringrift-p2p status
 cp /usr/bin/ringrift-p2p .
 SHADOW
-wait_until 'curl -s localhost:8771/status | jq -e ".shadow.fields | .leader_id.agrees and .voters_alive.agrees"'
+wait_until 'curl -s localhost:8771/status | jq -en "input | .shadow.fields | .leader_id.agrees and .voters_alive.agrees"'
 systemctl show -P User,ExecMainStatus ringrift-shadow
 ! pgrep -f "p2p_orchestrator.*8771" || exit 1
 echo yes >/mnt/shared/ready

@@ -45,7 +45,7 @@ END
 echo NODE_ID=NAME >/etc/default/ringrift-p2p
 systemctl daemon-reload
 systemctl enable --now ringrift-p2p
-legacy_responds() { curl -sf localhost:8770/status | jq -e 'has("is_coordinator")' >/dev/null; }
+legacy_responds() { curl -sf localhost:8770/status | jq -en 'input | has("is_coordinator")' >/dev/null; }
 wait_until legacy_responds
 cd /root
 cp /tmp/package.deb ringrift-p2p_1_amd64.deb
@@ -69,7 +69,7 @@ echo 'switched'
 
 BACK
 wait_until legacy_responds
-! is_leader || exit 1
+! systemctl is-active -q ringrift-p2p || exit 1
 grep NODE_ID=a /etc/default/ringrift-p2p
 echo 'switched back'
 

@@ -125,8 +125,8 @@ fn wait_healthy(machines: [&Machine; 3]) {
     for machine in machines {
         machine.wait_until(&format!(
             "ringrift-p2p status
-             ringrift-p2p voters --json | jq -e '[.voters[].node_id] == {names:?} and .survives == 1'
-             ringrift-p2p status --json | jq -e '.problems == []'
+             ringrift-p2p voters --json | jq -en 'input | [.voters[].node_id] == {names:?} and .survives == 1'
+             ringrift-p2p status --json | jq -en 'input | .problems == []'
              ringrift-p2p status | grep '^web .* passing  *to '"
         ));
     }

@@ -36,7 +36,7 @@ fn logged_at(machine: &Machine, event: &str) -> u128 {
 fn wait_queued(machine: &Machine, lock: &str) {
     let name = machine.name;
     let filter = format!(r#".locks[] | select(.lock == "{lock}") | .waiting == ["{name}"]"#);
-    machine.wait_until(&format!("curl -s localhost:8770/locks | jq -e '{filter}'"));
+    machine.wait_until(&format!("curl -s localhost:8770/locks | jq -en 'input | {filter}'"));
     assert!(!machine.try_run(FIND_MYAPP).0, "{name} runs the program while it waits");
 }
 
@@ -106,7 +106,7 @@ fn lock_unit_runs_a_program_with_its_user_and_priorities() {
     assert_eq!(score(&pid), score(&format!("$(systemctl show -P MainPID {UNIT})")));
     let environment = a.run(&format!("tr '\\0' '\\n' </proc/{pid}/environ"));
     assert!(environment.contains("RINGRIFT_TOKEN=") && !environment.contains("AUTH_TOKEN"));
-    a.run("curl -s localhost:8770/locks | jq -e '.locks[0].seconds_left > 100'");
+    a.run("curl -s localhost:8770/locks | jq -en 'input | .locks[0].seconds_left > 100'");
 
     // A waiting unit stops cleanly too.
     b.run(&format!("systemctl start {UNIT}"));

@@ -95,7 +95,7 @@ fn monitor(site: &Site) {
     let server = &site["monitor"];
     server.write("/etc/prometheus/prometheus.yml", &scrape_config.replace("15s", "2s"));
     server.run("rm -rf /var/lib/prometheus/metrics2/*");
-    site["a"].wait_until("curl -s localhost:8770/sd | jq -e 'length == 7'");
+    site["a"].wait_until("curl -s localhost:8770/sd | jq -en 'input | length == 7'");
     server.run(&guide_commands("promtool"));
     server.wait_until(r#"curl -s 'localhost:9090/api/v1/query?query=sum(up)' | grep '"7"'"#);
     server.run("systemctl stop prometheus");

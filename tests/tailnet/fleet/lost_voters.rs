@@ -185,7 +185,7 @@ fn rotate_key(site: &Site) {
     for voter in site.voters() {
         voter.wait_until(
             r#"ringrift-p2p status
-               curl -s localhost:8770/status | jq -e '[.problems[].code] - ["stalls"] == ["key_file_changed"]'"#,
+               curl -s localhost:8770/status | jq -en 'input | [.problems[].code] - ["stalls"] == ["key_file_changed"]'"#,
         );
     }
     follower.run(&page.block_with("sh", "sudo sh"));

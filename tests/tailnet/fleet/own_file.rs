@@ -81,8 +81,10 @@ fn type_runbook(site: &Site) {
 
     let (leader, term) = wait_leader(site, 0);
     for voter in site.voters() {
-        voter.wait_until(&format!("{STATUS} | jq -e '.alive_peers == 4'"));
-        voter.run(&format!("{STATUS} | jq -e '[.voters[] | select(.alive)] | length == 5'"));
+        voter.wait_until(&format!("{STATUS} | jq -en 'input | .alive_peers == 4'"));
+        voter.run(&format!(
+            "{STATUS} | jq -en 'input | [.voters[] | select(.alive)] | length == 5'"
+        ));
         voter.run("curl -sf http://localhost:8770/election/status");
         voter.run("curl -s http://localhost:8770/metrics/prometheus | grep ringrift_p2p_is_leader");
         leader.run(&format!("curl -sf --connect-timeout 3 http://{}:8770/health", voter.name));
@@ -116,6 +118,6 @@ fn encrypt(site: &Site, file: &str) {
 fn wait_member(site: &Site, name: &str) {
     let (leader, _) = wait_leader(site, 0);
     let is_alive = format!(r#"any(.members[]; .node_id == "{name}" and .state == "alive")"#);
-    leader.wait_until(&format!("curl -s localhost:8770/members | jq -e '{is_alive}'"));
+    leader.wait_until(&format!("curl -s localhost:8770/members | jq -en 'input | {is_alive}'"));
     site[name].wait_until("ringrift-p2p lock -n test -- true");
 }

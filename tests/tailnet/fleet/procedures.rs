@@ -32,7 +32,8 @@ fn transfer_to(site: &Site, name: &str) {
 
 /// Waits until both paths work everywhere, which lets the leader drop Tailscale's long lease.
 fn wait_short_lease(site: &Site) {
-    site.wait_leader().wait_until("curl -s localhost:8770/status | jq -e '.lease_length < 10'");
+    site.wait_leader()
+        .wait_until("curl -s localhost:8770/status | jq -en 'input | .lease_length < 10'");
 }
 
 pub fn measure_loss(site: &mut Site, instruments: &mut Instruments) {
