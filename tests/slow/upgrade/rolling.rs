@@ -74,13 +74,20 @@ fn unknown_kinds(cluster: &Cluster, node: usize) -> u64 {
     cluster.metric(node, "ringrift_p2p_datagrams_rejected_total{reason=\"unknown_kind\"}") as u64
 }
 
+/// Stops a supervised node. Unlike [`Cluster::kill`], which kills only the supervisor, this waits until
+/// the node has released its ports and its data directory.
+#[track_caller]
+fn stop(cluster: &mut Cluster, node: usize) {
+    cluster.signal(node, Signal::TERM);
+    assert_eq!(cluster.wait_exit(node), Some(0));
+}
+
 /// Restarts `node` with the given binary and waits until it is ready. No node may receive a
 /// datagram that it cannot decode, except that a node rolled back to 0.2.0 or earlier can receive messages meant for
 /// its previous process.
 #[track_caller]
 fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
-    cluster.signal(node, Signal::TERM);
-    assert_eq!(cluster.wait_exit(node), Some(0));
+    stop(cluster, node);
     cluster.start_binary(node, program);
     wait_for("the node to be ready", || {
         cluster.request(node, "GET", "/ready").filter(|response| response.status == 200).map(drop)
@@ -263,8 +270,7 @@ fn full_restart_from_31724bf_continues_in_higher_term() {
     assert_eq!(response.status, 200, "{}", response.body);
     let (new_leader, later_term) = under_load(&mut cluster, |cluster| {
         for node in ALL {
-            cluster.signal(node, Signal::TERM);
-            assert_eq!(cluster.wait_exit(node), Some(0));
+            stop(cluster, node);
             cluster.start_binary(node, &current_binary());
         }
         cluster.wait_agreed(&ALL)
@@ -283,8 +289,7 @@ fn mixed_cluster_with_31724bf_reports_incompatibility() {
     cluster.config.replace("preempt_delay", "takeover_after");
     ALL.into_iter().for_each(|node| cluster.start_binary(node, &old_binary));
     cluster.wait_agreed(&ALL);
-    cluster.signal(4, Signal::TERM);
-    assert_eq!(cluster.wait_exit(4), Some(0));
+    stop(&mut cluster, 4);
     cluster.start_binary(4, &current_binary());
     wait_for("the upgraded node to report the problem", || {
         let status = cluster.try_status(4)?;

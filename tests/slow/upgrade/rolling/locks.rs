@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::{replace, unknown_kinds};
+use super::{replace, stop, unknown_kinds};
 use crate::upgrade::{ALL, LONG_LEASE};
 use support::cluster::{Cluster, on_loopback};
 use support::documents::file;
@@ -332,7 +332,9 @@ fn ttl_stays_limited_if_voters_restart_during_a_rollback() {
             fs::read(&file).ok().filter(|text| !text.is_empty())
         });
     }
-    ALL.into_iter().for_each(|node| cluster.kill(node));
+    for node in ALL {
+        stop(&mut cluster, node);
+    }
     (0..4).for_each(|node| cluster.start_binary(node, &current_binary()));
     assert_eq!(ttl_limited_by(&cluster, 2).as_deref(), Some(NAMES[4]));
     cluster.start_binary(4, &current_binary());

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use super::stop;
 use support::daemon::coordinator::Coordinator;
 use support::daemon::work_status::{ALL, Fixture, OBSERVER, VOTERS};
 use support::releases::{current_binary, released_binary};
@@ -24,7 +25,7 @@ fn staging_after(term: u64, binary: &Path) -> Fixture {
     });
 
     for node in ALL {
-        staging.cluster.kill(node);
+        stop(&mut staging.cluster, node);
     }
     staging
 }
@@ -38,7 +39,7 @@ fn worker_of_1_1_0_stays_apart_and_joins_once_it_is_upgraded() {
     let starts = production.count("start");
 
     let cluster = &mut production.fixture.cluster;
-    cluster.kill(OBSERVER);
+    stop(cluster, OBSERVER);
     cluster.forget_promises(OBSERVER);
     fs::remove_dir_all(cluster.store(OBSERVER)).unwrap();
     fs::rename(staging.cluster.store(OBSERVER), cluster.store(OBSERVER)).unwrap();
@@ -48,7 +49,7 @@ fn worker_of_1_1_0_stays_apart_and_joins_once_it_is_upgraded() {
     let cluster = &mut production.fixture.cluster;
     assert_eq!(cluster.wait_agreed(&VOTERS), (leader, term));
 
-    cluster.kill(OBSERVER);
+    stop(cluster, OBSERVER);
     cluster.start_binary(OBSERVER, &current_binary());
     wait_for("the worker to join", || {
         let problems = production.fixture.problems(leader);

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{assert_all_decoded, replace};
+use super::{assert_all_decoded, replace, stop};
 use crate::upgrade::{ALL, LONG_LEASE, get_json};
 use support::cluster::{Cluster, on_loopback};
 use support::daemon::work_status::{Fixture, OBSERVER, VOTERS};
@@ -87,6 +87,6 @@ fn unchanged_settings_are_no_drift_on_either_side_of_an_upgrade_from_1_1_0() {
         let only_node = format!("settings of {} differ", NAMES[OBSERVER]);
         fixture.expect(&VOTERS, "configuration", &[&only_node, only_difference]);
         assert!(names(&fixture.cluster, 1, "/voters", "standbys").is_empty());
-        fixture.cluster.kill(OBSERVER);
+        stop(&mut fixture.cluster, OBSERVER);
     }
 }
