@@ -152,12 +152,13 @@ part_fleet() {
   run_tests cargo test --test tailnet fleet -- --ignored --nocapture --test-threads 1
 }
 
-# The README's installation and the fleet guide on Debian 13, with uutils and sudo-rs.
+# The README's installation, the fleet guide and the Anacron script on Debian 13, with uutils and sudo-rs.
 part_debian_13() {
   need system_packages tailnet_binaries debian_13_root
   local -x RINGRIFT_DEBIAN_13=$PWD/target/debian-13
   run_tests cargo test --test slow setup::readme:: -- --ignored
   run_tests cargo test --test slow coordinator::firewall:: -- --ignored
+  run_tests cargo test --test slow anacron::script_finds_midnight -- --ignored
   run_tests cargo test --test tailnet fleet::guide:: -- --ignored
   run_tests cargo test --test tailnet fleet::inventory:: -- --ignored
 }

@@ -54,6 +54,13 @@ fn job_runs_once_a_day_whenever_the_machines_boot() {
     assert_eq!(runs, ["10 07:37\n11 02:06\n12 23:40\n13 00:06", "", "14 07:37"]);
 }
 
+/// The part `debian-13` repeats this with the `date` of uutils, which parses fewer formats.
+#[test(part = "recipes")]
+fn script_finds_midnight_without_a_warning() {
+    let site = apply(&recipe_commands("Anacron and run-parts"), "echo ran");
+    assert_eq!(site.machines[0].run("/etc/cron.daily/nightly"), "ran");
+}
+
 #[test(part = "recipes")]
 fn job_runs_on_a_day_without_a_midnight() {
     let site = apply(&recipe_commands("Anacron and run-parts"), "date +%Z >>/tmp/runs");
