@@ -77,7 +77,7 @@ part_arm64() {
 
 # The longer recipes and their administration under systemd, a Ray cluster, and replacing every machine.
 part_recipes() {
-  need system_packages previous_release python_venv
+  need system_packages converted_releases python_venv
   # Debian does not package Ray.
   run python3 -m venv target/ray
   run target/ray/bin/pip install --quiet ray
@@ -100,7 +100,7 @@ part_redis_reboots() {
 
 # The tests of the Redis recipe on Redis 8. The other parts use the distribution's Redis.
 part_redis_8() {
-  need system_packages previous_release
+  need system_packages converted_releases
   # Later parts must not find this installation.
   local PATH=$PATH
   conda_install redis-server 'redis-server=8'
