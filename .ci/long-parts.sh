@@ -77,7 +77,7 @@ part_arm64() {
 
 # The longer recipes and their administration under systemd, a Ray cluster, and replacing every machine.
 part_recipes() {
-  need system_packages converted_releases python_venv
+  need system_packages converted_releases docker_engine python_venv
   # Debian does not package Ray.
   run python3 -m venv target/ray
   run target/ray/bin/pip install --quiet ray
@@ -105,7 +105,7 @@ part_redis_8() {
   local PATH=$PATH
   conda_install redis-server 'redis-server=8'
   run_tests cargo test --test slow recipes::redis
-  run_tests cargo test --test slow administration::redis -- --ignored
+  run_tests cargo test --test slow -- --ignored administration::redis pasting::redis
   run_tests cargo test --test slow confirmed_writes_survive_many_reboots -- --ignored
 }
 

@@ -183,7 +183,7 @@ fn hooks_run_units_on_the_leader_and_stop_them_before_it_resigns() {
             "printf '[Service]\\nExecStart=/usr/local/bin/myapp\\n' >/etc/systemd/system/myapp.service
              printf '[Service]\\nExecStart=/bin/sleep 1000\\n' >/etc/systemd/system/worker.service",
         );
-        machine.run(&recipe("Units on the leader", "sh"));
+        machine.paste(&recipe("Units on the leader", "sh"));
     }
     a.wait_until("ringrift-p2p voters add b");
     a.wait_until("systemctl is-active myapp && systemctl is-active worker");

@@ -68,6 +68,12 @@ impl Site {
         }
     }
 
+    pub(super) fn paste_everywhere(&self, commands: &str) {
+        for machine in &self.machines {
+            machine.paste(commands);
+        }
+    }
+
     /// Returns the index of the leader, once there is one.
     #[track_caller]
     pub(super) fn wait_leader(&self) -> usize {

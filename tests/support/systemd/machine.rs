@@ -2,12 +2,15 @@
 
 use std::cell::Cell;
 use std::path::Path;
+use std::process::Command;
 use std::{env, fs};
 use tempfile::TempDir;
 
 use crate::bridge::{Bridge, bridged_hosts};
 use crate::harness::{needs, needs_root};
 use crate::net::Net;
+use crate::process::run_checked;
+use crate::systemd::workstation::CREATE_ADMIN;
 use crate::systemd::{SCRIPT_TIMEOUT, System};
 use crate::target::Target;
 use crate::{WAIT_TIMEOUT as TIMEOUT, poll_until};
@@ -41,6 +44,15 @@ for ((n = 1; ; n++)); do
 done
 "#;
 
+/// Runs the file `pasted` as the user `admin`. Like a terminal, the shell goes on after an error, but
+/// its exit status reports that there was one.
+const PASTE: &str = r#"
+install -m 644 pasted /tmp/pasted
+cd ~admin
+exec setpriv --reuid admin --regid users --init-groups --reset-env \
+    bash -c 'failed=0; trap failed=1 ERR; . /tmp/pasted; exit $failed'
+"#;
+
 /// Creates the user `myapp` and sets an admin token that only root can read.
 pub const PREPARE: &str = "
 useradd myapp
@@ -71,7 +83,7 @@ pub struct Machine {
     pub name: &'static str,
     system: System,
     script_count: Cell<u32>,
-    _disk: Option<TempDir>,
+    disk: Option<TempDir>,
 }
 
 /// A cluster of the voter `a` and the standby `b`.
@@ -84,7 +96,7 @@ pub struct Pair {
 impl Pair {
     pub fn boot() -> Self {
         needs_root();
-        needs(&["curl", "jq", "nsenter", "pkill", "setpriv", "systemd-analyze", "unshare"]);
+        needs(&["curl", "jq", "nsenter", "pkill", "setpriv", "sudo", "systemd-analyze", "unshare"]);
         let binary = tempfile::tempdir().unwrap();
         fs::copy(Target::current().binary, binary.path().join("ringrift-p2p")).unwrap();
         let network = bridged_hosts(2);
@@ -92,6 +104,7 @@ impl Pair {
             .map(|(name, net)| Machine::boot(name, net, binary.path()));
         for machine in &machines {
             machine.run(PREPARE);
+            machine.run(CREATE_ADMIN);
         }
         let [a, b] = &machines;
         let setup_output = a.run("/tmp/dist/ringrift-p2p setup --new-cluster");
@@ -128,7 +141,7 @@ impl Machine {
             &network_prefix,
             &format!("{sudo}{SCRIPT_RUNNER}"),
         );
-        let machine = Self { name, system, script_count: Cell::new(0), _disk: disk };
+        let machine = Self { name, system, script_count: Cell::new(0), disk };
         machine.run(&format!("hostname {name}; hostname >/etc/hostname"));
         if is_debian_13 {
             machine.run(CHECK_DEBIAN_13);
@@ -154,6 +167,32 @@ impl Machine {
 
     pub fn power_on(&mut self) {
         self.system.power_on();
+    }
+
+    /// Shuts the machine down, and waits until it has started its units again.
+    pub fn reboot(&mut self) {
+        self.power_off();
+        self.power_on();
+        self.wait_until("systemctl is-active multi-user.target");
+    }
+
+    /// Powers the machine off, and takes a snapshot of its disk.
+    pub fn save_snapshot(&mut self) {
+        self.power_off();
+        self.copy_layer("upper", "snapshot");
+    }
+
+    /// Boots a machine that is powered off from its snapshot.
+    pub fn boot_snapshot(&mut self) {
+        self.copy_layer("snapshot", "upper");
+        self.power_on();
+        self.wait_until("systemctl is-active multi-user.target");
+    }
+
+    fn copy_layer(&self, from: &str, to: &str) {
+        let disk = self.disk.as_ref().expect("the machine should have a disk").path();
+        let _may_be_missing = fs::remove_dir_all(disk.join(to));
+        run_checked(Command::new("cp").args(["-aT", from, to]).current_dir(disk));
     }
 
     /// Returns the PID of the machine's systemd, as the test sees it.
@@ -199,6 +238,21 @@ impl Machine {
     pub fn assert_fails(&self, script: &str, expected: &str) {
         let (succeeded, output) = self.try_run(script);
         assert!(!succeeded && output.contains(expected), "{}: {script}\n{output}", self.name);
+    }
+
+    /// Runs commands as if the account of [`CREATE_ADMIN`] had pasted them into a terminal. Returns
+    /// whether all succeeded, and their output.
+    pub fn try_paste(&self, commands: &str) -> (bool, String) {
+        self.system.write("pasted", commands);
+        self.try_run(PASTE)
+    }
+
+    /// Pastes commands that must succeed, and returns their output.
+    #[track_caller]
+    pub fn paste(&self, commands: &str) -> String {
+        let (succeeded, output) = self.try_paste(commands);
+        assert!(succeeded, "{}: {commands}\n{output}\n{}", self.name, self.journal());
+        output.trim_end().to_owned()
     }
 
     /// Repeats a script until it succeeds.

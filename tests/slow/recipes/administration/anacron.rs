@@ -12,7 +12,7 @@ fn apply(recipe: &str, job: &str) -> Site {
     for machine in &site.machines {
         machine.run("rm -f /etc/cron.daily/* /var/spool/anacron/*; touch /tmp/runs");
         machine.install("nightly", job);
-        machine.run(recipe);
+        machine.paste(recipe);
     }
     site
 }

@@ -8,26 +8,29 @@ use crate::recipes::coordinator::container::{follow_recipe, start_docker};
 use crate::recipes::site::SETUP;
 use support::harness::needs;
 use support::systemd::coordinator::SETUP_ARGUMENTS;
-use support::systemd::machine::BUILD_IMAGE;
+use support::systemd::machine::{BUILD_IMAGE, Machine};
 
 /// As the first process of a container, it would ignore SIGTERM without the trap.
-const MYAPP: &str = "trap exit TERM; while :; do sleep 600 & wait; done";
+pub(super) const MYAPP: &str = "trap exit TERM; while :; do sleep 600 & wait; done";
 
-#[test(part = "recipes")]
-fn podman_container_survives_administration() {
-    const UNIT: &str = "ringrift-lock@web";
+/// Builds the image `localhost/web` on the machine's disk, where it survives a reboot.
+pub(super) fn build_podman_image(machine: &Machine) {
     needs(&["podman", "runc"]);
-    let site = cluster();
-
-    // The image must survive a reboot, so it is stored on the machine's disk.
     let storage = r#"[storage]
 driver = "vfs"
 graphroot = "/srv/containers"
 runroot = "/run/containers/storage""#;
+    machine.install("myapp", MYAPP);
+    machine.run(&format!("echo '{storage}' >/etc/containers/storage.conf{BUILD_IMAGE}"));
+}
+
+#[test(part = "recipes")]
+fn podman_container_survives_administration() {
+    const UNIT: &str = "ringrift-lock@web";
+    let site = cluster();
     for machine in &site.machines {
-        machine.install("myapp", MYAPP);
-        machine.run(&format!("echo '{storage}' >/etc/containers/storage.conf{BUILD_IMAGE}"));
-        machine.run(&recipe_commands("Podman"));
+        build_podman_image(machine);
+        machine.paste(&recipe_commands("Podman"));
     }
 
     let copies = Copies::of_myapp(&site);

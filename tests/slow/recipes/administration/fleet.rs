@@ -23,7 +23,7 @@ fn coordinator_survives_administration() {
         machine.run("sed -i s/SAVE_SECONDS=2/SAVE_SECONDS=0/ /home/coordinator/.env");
     }
     package::install_running(&site, &format!("runuser -u coordinator {START}"));
-    site.run_everywhere(&Markdown::read("docs/recipes.md").block_with("sh", "systemctl mask"));
+    site.paste_everywhere(&Markdown::read("docs/recipes.md").block_with("sh", "systemctl mask"));
     site.create_cluster(SETUP_ARGUMENTS, "");
 
     let copies = Copies::watch(&site, is_coordinator);

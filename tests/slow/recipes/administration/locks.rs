@@ -3,16 +3,18 @@
 use super::copies::Copies;
 use super::package::{self, MYAPP};
 use super::routine::{Administrator, Placement, add_override};
-use super::{cluster, commands, conversion, old_cluster, old_page, recipe_commands, upgrade};
+use super::{
+    cluster, commands, conversion, old_cluster, old_recipe_commands, recipe_commands, upgrade,
+};
 use crate::recipes::site::Site;
 use support::documents::Markdown;
 
-const EXISTING_UNIT: &str = "Existing systemd unit";
+pub(super) const EXISTING_UNIT: &str = "Existing systemd unit";
 const LOCK_UNIT: &str = "ringrift-lock@myapp";
 
 fn apply(site: Site, recipe: &str) -> Administrator<Copies> {
     package::install(&site);
-    site.run_everywhere(recipe);
+    site.paste_everywhere(recipe);
     let copies = Copies::of_myapp(&site);
     Administrator::new(site, copies, Placement::Lock)
 }
@@ -39,7 +41,8 @@ fn existing_unit_survives_administration() {
 #[test(part = "recipes")]
 fn existing_unit_recipe_converts() {
     const COMMAND: &str = "ExecStart=\nExecStart=ringrift-p2p lock other -- /usr/local/bin/myapp";
-    let mut administrator = apply(old_cluster(), &commands(&old_page("recipes.md"), EXISTING_UNIT));
+    let mut administrator =
+        apply(old_cluster("1.3.3"), &old_recipe_commands("1.3.3", EXISTING_UNIT));
 
     // The conversion must keep this lock, or two copies would run under different names.
     administrator.site.run_everywhere("systemctl stop myapp");
@@ -80,9 +83,9 @@ fn service_survives_administration_of_its_lock_unit() {
 
 #[test(part = "recipes")]
 fn service_recipe_converts() {
-    let old_recipe = with_default_ttl(&commands(&old_page("recipes.md"), "Service"));
+    let old_recipe = with_default_ttl(&old_recipe_commands("1.3.3", "Service"));
     let mut administrator =
-        apply(old_cluster(), &format!("systemctl disable --now myapp\n{old_recipe}"));
+        apply(old_cluster("1.3.3"), &format!("sudo systemctl disable --now myapp\n{old_recipe}"));
     upgrade(&administrator.site);
 
     administrator.convert(&Markdown::read("docs/recipes.md").block_with("sh", "systemctl mask"));

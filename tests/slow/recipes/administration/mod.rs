@@ -2,8 +2,9 @@
 //! restarts, reboots, overrides, reverts and reinstalls. The work must still run exactly once, keep
 //! its data and fail over, except where the recipe's page states a limit.
 //!
-//! [`routine`] has those steps. The tests named `*_converts` apply a recipe as 1.3.3 printed it,
-//! upgrade the machines, and follow the changelog to the current recipe.
+//! [`routine`] has those steps. The tests named `*_converts_*` apply a recipe as an earlier release
+//! printed it, upgrade the machines, and run the current recipe on one after another. [`pasting`] covers
+//! what can go wrong while a recipe is applied.
 
 mod anacron;
 mod containers;
@@ -12,6 +13,7 @@ mod fleet;
 mod locks;
 mod orchestrator;
 mod package;
+mod pasting;
 mod redis;
 mod routine;
 mod units;
@@ -21,9 +23,6 @@ use std::fs;
 use super::site::{SETUP, Site};
 use support::documents::Markdown;
 use support::releases::released_binary;
-
-/// The last release whose recipes need to be converted.
-const OLD_RELEASE: &str = "1.3.3";
 
 /// Returns all the commands in a section of a page.
 fn commands(page: &Markdown, heading: &str) -> String {
@@ -35,13 +34,18 @@ fn recipe_commands(heading: &str) -> String {
     commands(&Markdown::read("docs/recipes.md"), heading)
 }
 
-/// Reads a page or an example of [`OLD_RELEASE`].
-fn old_file(name: &str) -> String {
-    fs::read_to_string(released_binary(&format!("{OLD_RELEASE}-{name}"))).unwrap()
+/// Reads a page or an example of an earlier release.
+fn old_file(release: &str, name: &str) -> String {
+    fs::read_to_string(released_binary(&format!("{release}-{name}"))).unwrap()
 }
 
-fn old_page(name: &str) -> Markdown {
-    Markdown::new(name, old_file(name))
+fn old_page(release: &str, name: &str) -> Markdown {
+    Markdown::new(name, old_file(release, name))
+}
+
+/// Like [`recipe_commands`], as an earlier release printed them.
+fn old_recipe_commands(release: &str, heading: &str) -> String {
+    commands(&old_page(release, "recipes.md"), heading)
 }
 
 /// Returns the changelog's conversion commands that contain `text`.
@@ -56,9 +60,9 @@ fn cluster() -> Site {
     site
 }
 
-/// Like [`cluster`], but the machines run [`OLD_RELEASE`] until [`upgrade`].
-fn old_cluster() -> Site {
-    let site = Site::boot_with(3, &[("old", &released_binary(OLD_RELEASE))]);
+/// Like [`cluster`], but the machines run an earlier release until [`upgrade`].
+fn old_cluster(release: &str) -> Site {
+    let site = Site::boot_with(3, &[("old", &released_binary(release))]);
     let a = &site.machines[0];
     a.run("/tmp/dist/old setup --new-cluster");
 

@@ -7,8 +7,8 @@ use crate::recipes::site::Site;
 use support::bridge::SUBNET_PREFIX;
 use support::documents::{Markdown, text};
 
-const PAGE: &str = "docs/migration.md";
-const KEEP: &str = "Keep the old program for its jobs";
+pub(super) const PAGE: &str = "docs/migration.md";
+pub(super) const KEEP: &str = "Keep the old program for its jobs";
 const LEADER_UNIT: &str = "ringrift-python-leader";
 const COMMAND: &str = "/usr/bin/python3 /srv/p2p_orchestrator.py --node-id %H";
 const EXAMPLES: &str = "/usr/share/doc/ringrift-p2p/examples";
@@ -25,53 +25,71 @@ fn write_everywhere(site: &Site, path: &str, content: &str) {
     site.run_everywhere(&format!("mkdir -p $(dirname {path}); cat >{path} <<'END'\n{content}END"));
 }
 
-/// Boots machines that run the old program, and renames its service.
-fn boot_with_orchestrator(config: &str) -> Site {
-    let site = Site::boot(3);
+/// Starts the old program, and renames its service.
+fn start_orchestrator(site: &Site, config: &str) {
     let unit = format!(
         "[Service]\nWorkingDirectory=/srv\nExecStart={COMMAND}\nRestart=always\nTimeoutStopSec=200ms\n\
          [Install]\nWantedBy=multi-user.target\n"
     );
-    write_everywhere(&site, "/etc/systemd/system/ringrift-p2p.service", &unit);
-    write_everywhere(&site, "/srv/p2p_orchestrator.py", &text("tests/support/p2p_orchestrator.py"));
-    write_everywhere(&site, "distributed_hosts.yaml", &config.replace("10.0.0.", SUBNET_PREFIX));
-    site.run_everywhere("systemctl enable --now ringrift-p2p; cp /tmp/dist/ringrift-p2p .");
+    write_everywhere(site, "/etc/systemd/system/ringrift-p2p.service", &unit);
+    write_everywhere(site, "/srv/p2p_orchestrator.py", &text("tests/support/p2p_orchestrator.py"));
+    let config = config.replace("10.0.0.", SUBNET_PREFIX);
+    write_everywhere(site, "/home/admin/distributed_hosts.yaml", &config);
+    site.run_everywhere("systemctl enable --now ringrift-p2p; cp /tmp/dist/ringrift-p2p ~admin");
 
-    site.run_everywhere(
+    site.paste_everywhere(
         &Markdown::read(PAGE).block_with("sh", "mv /etc/systemd/system/ringrift-p2p"),
     );
-    site
 }
 
-fn install_examples(site: &Site, read: fn(&str) -> String) {
+/// Installs the examples of the package of an earlier release, or else of this one.
+pub(super) fn install_examples(site: &Site, release: Option<&str>) {
     for name in ["python-leader.sh", "python-leader.conf"] {
-        write_everywhere(site, &format!("{EXAMPLES}/{name}"), &read(name));
+        let content = match release {
+            Some(release) => old_file(release, name),
+            None => text(&format!("examples/{name}")),
+        };
+        write_everywhere(site, &format!("{EXAMPLES}/{name}"), &content);
     }
 }
 
-fn current_example(name: &str) -> String {
-    text(&format!("examples/{name}"))
-}
-
-fn keep_orchestrator(page: &Markdown, read_example: fn(&str) -> String) -> Administrator<Copies> {
-    let config = page.section(KEEP).block("yaml") + "election.failback: false\n";
-    let site = boot_with_orchestrator(&config);
+/// Does what the page asks for before it installs the leader service.
+pub(super) fn prepare_to_keep(site: &Site, config: &str) {
+    start_orchestrator(site, config);
 
     // These files stand in for the package, which only the part `package` builds.
-    install_examples(&site, read_example);
+    install_examples(site, None);
     write_everywhere(
-        &site,
+        site,
         &format!("{EXAMPLES}/run-as-root.conf"),
-        &current_example("run-as-root.conf"),
+        &text("examples/run-as-root.conf"),
     );
     write_everywhere(
-        &site,
+        site,
         "/lib/systemd/system/ringrift-p2p.service",
         &text("config/systemd/ringrift-p2p.service"),
     );
-    site.run_everywhere("cp ringrift-p2p /usr/bin; useradd --system ringrift-p2p");
+    site.run_everywhere("cp /tmp/dist/ringrift-p2p /usr/bin; useradd --system ringrift-p2p");
+}
 
-    site.run_everywhere(&page.block_with("sh", "apt-get").replace("sudo apt-get", ": "));
+/// Returns the blocks that install the node and the leader service.
+pub(super) fn keep_blocks(page: &Markdown) -> Vec<String> {
+    let mut blocks = page.section(KEEP).replace("sudo apt-get", ": ").blocks("sh");
+    blocks.retain(|block| !block.starts_with("grep"));
+    blocks
+}
+
+/// Follows the page of an earlier release, or else of this one.
+fn keep_orchestrator(release: Option<&str>) -> Administrator<Copies> {
+    let page = match release {
+        Some(release) => old_page(release, "migration.md"),
+        None => Markdown::read(PAGE),
+    };
+    let site = Site::boot(3);
+    prepare_to_keep(&site, &(page.section(KEEP).block("yaml") + "election.failback: false\n"));
+    install_examples(&site, release);
+
+    site.paste_everywhere(&keep_blocks(&page).concat());
     let copies = Copies::watch(&site, is_coordinator);
     Administrator::new(site, copies, Placement::Leader)
 }
@@ -92,7 +110,7 @@ fn revert_and_crash(administrator: &mut Administrator<Copies>) {
 
 #[test(part = "recipes")]
 fn kept_orchestrator_survives_administration() {
-    let mut administrator = keep_orchestrator(&Markdown::read(PAGE), current_example);
+    let mut administrator = keep_orchestrator(None);
     administrator.run_routine(&Program { unit: LEADER_UNIT, command: COMMAND, reinstall: "true" });
     expect_orchestrators(&administrator.site);
 
@@ -105,8 +123,8 @@ fn kept_orchestrator_survives_administration() {
 
 #[test(part = "recipes")]
 fn kept_orchestrator_converts() {
-    let mut administrator = keep_orchestrator(&old_page("migration.md"), old_file);
-    install_examples(&administrator.site, current_example);
+    let mut administrator = keep_orchestrator(Some("1.3.3"));
+    install_examples(&administrator.site, None);
     administrator.hand_over();
 
     administrator.convert(&conversion("python-leader"));
@@ -117,10 +135,11 @@ fn kept_orchestrator_converts() {
 fn orchestrator_stays_off_after_a_full_switch() {
     let page = Markdown::read(PAGE);
     let hosts = "a: {address: 10.0.0.1}, b: {address: 10.0.0.2}, c: {address: 10.0.0.3}";
-    let mut site = boot_with_orchestrator(&format!("voters: [a, b, c]\nhosts: {{{hosts}}}\n"));
+    let mut site = Site::boot(3);
+    start_orchestrator(&site, &format!("voters: [a, b, c]\nhosts: {{{hosts}}}\n"));
     let [stop, install] = page.section("Switch").blocks("sh").try_into().unwrap();
-    site.run_everywhere(&stop.replace("pgrep", "! pgrep"));
-    site.run_everywhere(&install);
+    site.paste_everywhere(&stop.replace("pgrep", "! pgrep"));
+    site.paste_everywhere(&install);
 
     for machine in &mut site.machines {
         machine.try_run("systemctl revert ringrift-python; systemctl enable ringrift-python");
@@ -130,7 +149,7 @@ fn orchestrator_stays_off_after_a_full_switch() {
         machine.assert_fails("systemctl restart ringrift-python", "not found");
     }
 
-    site.run_everywhere(&commands(&page, "Switch back"));
+    site.paste_everywhere(&commands(&page, "Switch back"));
     for machine in &site.machines {
         machine.wait_until("curl -sf localhost:8770/status | grep is_coordinator");
     }

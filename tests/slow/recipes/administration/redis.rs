@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::routine::{Administrator, Placement, Program, Work, add_override};
-use super::{cluster, commands, conversion, old_cluster, old_page, upgrade};
+use super::{cluster, conversion, old_cluster, old_page, upgrade};
 use crate::recipes::site::Site;
 use support::documents::Markdown;
 use support::harness::needs;
@@ -12,10 +12,10 @@ use support::process::run_checked;
 
 const BATCH_SIZE: usize = 100;
 
-const COMMAND: &str =
+pub(super) const COMMAND: &str =
     "/usr/bin/redis-server /etc/redis/redis.conf --supervised systemd --daemonize no";
 
-const PUT_BACK: &str = "cp -p /var/tmp/redis.conf /etc/redis/redis.conf";
+pub(super) const PUT_BACK: &str = "cp -p /var/tmp/redis.conf /etc/redis/redis.conf";
 
 /// The machines keep their logs in memory, so the directory has to be created at each boot.
 const PREPARE: &str = "
@@ -69,7 +69,8 @@ impl Work for ConfirmedWrites {
     }
 }
 
-fn apply(site: Site, page: &Markdown) -> Administrator<ConfirmedWrites> {
+/// Starts Redis as its package does.
+pub(super) fn start_redis(site: &Site) {
     needs(&["redis-server"]);
     site.run_everywhere(PREPARE);
     let server = run_checked(Command::new("which").arg("redis-server"));
@@ -79,11 +80,19 @@ fn apply(site: Site, page: &Markdown) -> Administrator<ConfirmedWrites> {
         site.run_everywhere(&format!("prefix={}{USE_OTHER_BUILD}", prefix.display()));
     }
     site.run_everywhere("systemctl enable --now redis-server");
-
     for machine in &site.machines {
         machine.wait_until("redis-cli -e ping");
-        machine.run(&commands(page, "Set up Redis").replace("sudo apt install", ": "));
     }
+}
+
+/// Returns the blocks of "Set up Redis". The machines have the packages, and cannot reach a mirror.
+pub(super) fn set_up_blocks(page: &Markdown) -> Vec<String> {
+    page.section("Set up Redis").replace("sudo apt install", ": ").blocks("sh")
+}
+
+fn apply(site: Site, page: &Markdown) -> Administrator<ConfirmedWrites> {
+    start_redis(&site);
+    site.paste_everywhere(&set_up_blocks(page).concat());
     Administrator::new(site, ConfirmedWrites::default(), Placement::Leader)
 }
 
@@ -112,7 +121,7 @@ fn redis_survives_administration() {
 
 #[test(part = "recipes")]
 fn redis_recipe_converts_after_its_file_was_put_back() {
-    let mut administrator = apply(old_cluster(), &old_page("redis.md"));
+    let mut administrator = apply(old_cluster("1.3.3"), &old_page("1.3.3", "redis.md"));
     upgrade(&administrator.site);
     administrator.run(&format!("{PUT_BACK}; systemctl restart redis-server"));
 

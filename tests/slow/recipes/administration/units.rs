@@ -3,15 +3,15 @@
 use super::copies::Copies;
 use super::package::{self, MYAPP};
 use super::routine::{Administrator, Placement, add_override};
-use super::{cluster, commands, conversion, old_cluster, old_page, recipe_commands, upgrade};
+use super::{cluster, conversion, old_cluster, old_recipe_commands, recipe_commands, upgrade};
 use crate::recipes::site::{CONFIG, SETUP, Site};
 use support::documents::Markdown;
 
-const RECIPE: &str = "Units on the leader";
+pub(super) const RECIPE: &str = "Units on the leader";
 
 fn apply(site: Site, recipe: &str) -> Administrator<Copies> {
     package::install(&site);
-    site.run_everywhere(recipe);
+    site.paste_everywhere(recipe);
     let copies = Copies::of_myapp(&site);
     Administrator::new(site, copies, Placement::Leader)
 }
@@ -89,7 +89,7 @@ fn backup_has_the_drop_ins() {
 
 #[test(part = "recipes")]
 fn units_recipe_converts() {
-    let mut administrator = apply(old_cluster(), &commands(&old_page("recipes.md"), RECIPE));
+    let mut administrator = apply(old_cluster("1.3.3"), &old_recipe_commands("1.3.3", RECIPE));
     upgrade(&administrator.site);
     administrator.hand_over();
 

@@ -12,7 +12,7 @@ use support::systemd::coordinator::{
 use support::systemd::machine::Machine;
 use support::wait_for;
 
-const RECIPE: &str = "A coordinator in a container";
+pub(in crate::recipes) const RECIPE: &str = "A coordinator in a container";
 
 /// The node's output, which includes the program's. Unlike the journal, it survives a reboot.
 const LOG: &str = "/var/node.log";
@@ -55,7 +55,7 @@ pub(in crate::recipes) fn follow_recipe() -> Site {
     for machine in &site.machines {
         machine.install("myapp", PROGRAM);
         start_docker(machine);
-        machine.run(&recipe(RECIPE, "sh"));
+        machine.paste(&recipe(RECIPE, "sh"));
         machine.run(&format!("mkdir -p {DROP_INS}; echo '[Service]\nStandardOutput=append:{LOG}' >{DROP_INS}/log.conf"));
     }
     site.create_cluster(SETUP_ARGUMENTS, &recipe(RECIPE, "yaml"));

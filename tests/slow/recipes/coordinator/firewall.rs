@@ -23,7 +23,7 @@ fn port_stays_closed_when_nftables_starts_reloads_restarts_or_stops() {
 
     let guide = Markdown::read("docs/fleet.md");
     a.run(&format!("cat >/etc/ringrift.nft <<'END'\n{}END", guide.block("nft")));
-    a.run(&guide.block_with("sh", "ringrift-firewall"));
+    a.paste(&guide.block_with("sh", "ringrift-firewall"));
 
     for action in ["start", "reload", "restart", "stop"] {
         // The table `other` shows that the service has flushed the rules.
