@@ -1,14 +1,16 @@
 # One Redis primary, with a replica on every other voter that may lead: see docs/redis.md.
 #
 # Add these keys to the configuration of every node. If it already has `forward`, `hooks` or `health`, merge them: a key
-# may occur only once. Add these lines to every redis.conf. With port 0, Redis starts read-only and detached, and
-# redis.sh connects it to the primary:
+# may occur only once. `redis.sh install` adds these lines to redis.conf. With port 0, Redis starts read-only and
+# detached, and redis.sh connects it to the primary:
 #
 #   replicaof 127.0.0.1 0
 #   appendonly yes
 #   appendfsync always
 #
-# Also install the guide's systemd drop-in, which keeps these settings if redis.conf is replaced.
+# Without systemd, copy redis.sh to /usr/local/bin and add the lines yourself. If Redis has data, first run
+# `redis-cli -e config set appendonly yes`, and wait until `redis-cli info persistence` shows aof_enabled:1,
+# aof_rewrite_in_progress:0 and aof_rewrite_scheduled:0. Otherwise the next restart erases the data. Then restart Redis.
 
 # Port 16379 on every machine is forwarded to the leader's Redis. Clients and replicas both use it.
 forward: {16379: 6379}
