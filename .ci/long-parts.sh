@@ -152,13 +152,16 @@ part_fleet() {
   run_tests cargo test --test tailnet fleet -- --ignored --nocapture --test-threads 1
 }
 
-# The README's installation, the fleet guide and the Anacron script on Debian 13, with uutils and sudo-rs.
+# The README's installation, the fleet guide and the recipes' conversions on Debian 13, with uutils and sudo-rs.
 part_debian_13() {
-  need system_packages tailnet_binaries debian_13_root
+  need system_packages converted_releases tailnet_binaries debian_13_root
   local -x RINGRIFT_DEBIAN_13=$PWD/target/debian-13
   run_tests cargo test --test slow setup::readme:: -- --ignored
   run_tests cargo test --test slow coordinator::firewall:: -- --ignored
-  run_tests cargo test --test slow anacron::script_finds_midnight -- --ignored
+  run_tests cargo test --test slow -- --ignored anacron::script_finds_midnight anacron::job_keeps
+  # The root has no container engine.
+  run_tests cargo test --test slow -- --ignored converts_from with_a_mount pasting::redis::install pasting::units::script \
+    firewall_of_1_3_3 snapshot_is_restored --skip containers::
   run_tests cargo test --test tailnet fleet::guide:: -- --ignored
   run_tests cargo test --test tailnet fleet::inventory:: -- --ignored
 }

@@ -212,14 +212,13 @@ fn redis_recipe_keeps_existing_data() {
     }
     b.run("redis-cli set existing 1");
     let page = Markdown::read("docs/redis.md");
-    let install =
-        page.block("sh").replace("sudo apt install", ": ") + &page.block_with("sh", "ExecStart=");
+    let install = page.block("sh").replace("sudo apt install", ": ");
     let configure = page.block_with("sh", "redis.yaml");
     for machine in &pair.machines {
-        machine.run(&format!("{install}{configure}"));
+        machine.paste(&format!("{install}{configure}"));
     }
     // Configuring again must be harmless, as on a machine that has inherited the settings.
-    a.run(&configure);
+    a.paste(&configure);
     a.wait_until(
         "[ \"$(redis-cli get existing)\" = 1 ] && [ \"$(redis-cli -p 16379 set new 2)\" = OK ]",
     );

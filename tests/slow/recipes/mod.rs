@@ -16,6 +16,7 @@ mod cron;
 mod notification;
 mod ray;
 mod redis;
+mod redis_check;
 mod redis_machines;
 mod redis_offsets;
 mod redis_reboots;

@@ -7,9 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::os::unix::net::{SocketAddr, UnixListener};
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,7 +17,6 @@ use std::{env, fs, thread};
 
 use support::cluster::{Cluster, Timing};
 use support::harness::needs;
-use support::net::Net;
 use support::network::Network;
 use support::node::Node;
 use support::process::Process;
@@ -411,48 +408,4 @@ fn unsynced_replica_is_unhealthy() {
     deployment.redis_cli(2, &["config", "set", "masterauth", ""]);
     deployment.wait_unhealthy(2, false);
     deployment.wait_replicated();
-}
-
-/// Runs `redis.sh check` with a `redis-cli` that is this shell script, and returns its errors.
-fn check_with_mock(net: &Net, redis_cli: &str) -> String {
-    let dir = tempfile::tempdir().unwrap();
-    let mock = dir.path().join("redis-cli");
-    fs::write(&mock, format!("#!/bin/sh\n{redis_cli}\n")).unwrap();
-    fs::set_permissions(&mock, fs::Permissions::from_mode(0o755)).unwrap();
-    let path = format!("{}:{}", dir.path().display(), env::var("PATH").unwrap());
-    let mut command = net.command(SCRIPT);
-    command.arg("check").env("PATH", path).env("REDIS_RINGRIFT_TOKEN", "the-admin-token");
-    String::from_utf8(command.output().unwrap().stderr).unwrap()
-}
-
-#[test]
-fn old_redis_is_named_as_the_problem() {
-    let check = |version| {
-        let info = format!("printf 'redis_version:{version}\\r\\n'");
-        let mock = format!("if [ $2 = server ]; then {info}; else echo ERR syntax error; fi");
-        check_with_mock(&Net::new(&[]), &mock)
-    };
-    assert_eq!(check("6.2.14"), "this recipe needs Redis 7 or later, but the server runs 6.2.14\n");
-    assert_eq!(check("10.0.1"), "ERR syntax error\n");
-}
-
-#[test]
-fn reads_of_the_script_carry_no_token() {
-    needs(&["curl"]);
-    let net = Net::new(&[]);
-    let name = SocketAddr::from_abstract_name("ringrift-p2p/8770").unwrap();
-    let listener = net.within(|| UnixListener::bind_addr(&name)).unwrap();
-    let request = thread::spawn(move || {
-        let (mut stream, _) = listener.accept().unwrap();
-        let lines = BufReader::new(&stream).lines().map_while(Result::ok);
-        let head: String = lines.take_while(|line| !line.is_empty()).collect();
-        stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").unwrap();
-        head
-    });
-    assert_eq!(check_with_mock(&net, "echo role:master"), "");
-    let request = request.join().unwrap();
-    assert!(
-        request.starts_with("GET /leader") && !request.contains("the-admin-token"),
-        "{request}"
-    );
 }

@@ -87,3 +87,35 @@ fn hung_job_does_not_hold_up_the_other_machines() {
     b.wait_until("test -e /tmp/other");
     assert_eq!(b.run("cat /tmp/runs"), "");
 }
+
+/// Starts Debian's unit, which waits for its jobs at shutdown, without anacron's usual delay.
+const START_UNIT: &str = r"
+sed -i -E '/cron.(weekly|monthly)/d; s/^1\s+5\s/1 0 /' /etc/anacrontab
+systemctl start anacron
+";
+
+#[test(part = "recipes")]
+fn waiting_machine_shuts_down_and_interrupted_job_moves() {
+    let job = "echo >>/tmp/runs; exec sleep infinity";
+    let mut site = apply(&recipe_commands("Anacron and run-parts"), job);
+    site.machines[0].run(START_UNIT);
+    site.machines[0].wait_until("test -s /tmp/runs");
+    for waiter in &site.machines[1..] {
+        waiter.run(START_UNIT);
+        waiter.wait_until("pgrep -f '^[^ ]*ringrift-p2p once'");
+    }
+
+    site.machines[2].reboot();
+    site.machines[2].wait_until("ringrift-p2p leader");
+    assert_eq!(site.machines[1].run("wc -l </tmp/runs"), "0");
+
+    site.machines[0].power_off();
+    site.machines[1].wait_until("test -s /tmp/runs");
+}
+
+#[test(part = "recipes")]
+fn job_keeps_its_environment() {
+    let site = apply(&recipe_commands("Anacron and run-parts"), "echo $HOME $OWN $(nice); exit 3");
+    let script = "OWN=value nice -n 7 /etc/cron.daily/nightly 2>/dev/null || echo status $?";
+    assert_eq!(site.machines[0].run(script), "/root value 7\nstatus 3");
+}

@@ -3,8 +3,8 @@
 use super::copies::Copies;
 use super::locks::undo_edit;
 use super::routine::{Administrator, Placement, add_override};
-use super::{cluster, conversion, recipe_commands};
-use crate::recipes::coordinator::container::{follow_recipe, start_docker};
+use super::{cluster, recipe_commands};
+use crate::recipes::coordinator::container::{RECIPE, follow_recipe, start_docker};
 use crate::recipes::site::SETUP;
 use support::harness::needs;
 use support::systemd::coordinator::SETUP_ARGUMENTS;
@@ -72,10 +72,9 @@ fn coordinator_in_a_container_survives_administration() {
 
     // Only the recipe's drop-in stops the container after this crash. The first machine has it where
     // 1.3.3 put it.
-    administrator.site.machines[0].run(&format!(
-        "mv {{/usr/local/lib,/etc}}/systemd/system/ringrift-p2p.service.d/docker.conf\n{}",
-        conversion("docker.conf")
-    ));
+    let first = &administrator.site.machines[0];
+    first.run("mv {/usr/local/lib,/etc}/systemd/system/ringrift-p2p.service.d/docker.conf");
+    first.paste(&recipe_commands(RECIPE));
     administrator.run(&format!("systemctl revert ringrift-p2p; {SETUP} {SETUP_ARGUMENTS}"));
     let active = administrator.expect_one_copy("the repair");
     administrator.kill_node(active);

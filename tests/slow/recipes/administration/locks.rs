@@ -4,10 +4,11 @@ use super::copies::Copies;
 use super::package::{self, MYAPP};
 use super::routine::{Administrator, Placement, add_override};
 use super::{
-    cluster, commands, conversion, old_cluster, old_recipe_commands, recipe_commands, upgrade,
+    cluster, commands, old_cluster, old_recipe_commands, recipe_commands, single_node, upgrade,
 };
 use crate::recipes::site::Site;
 use support::documents::Markdown;
+use support::harness::needs;
 
 pub(super) const EXISTING_UNIT: &str = "Existing systemd unit";
 const LOCK_UNIT: &str = "ringrift-lock@myapp";
@@ -38,24 +39,63 @@ fn existing_unit_survives_administration() {
     assert!(removal.contains("myapp.service.d/zz-lock.conf"), "{removal}");
 }
 
-#[test(part = "recipes")]
-fn existing_unit_recipe_converts() {
-    const COMMAND: &str = "ExecStart=\nExecStart=ringrift-p2p lock other -- /usr/local/bin/myapp";
+fn existing_unit_converts_from(release: &str) {
     let mut administrator =
-        apply(old_cluster("1.3.3"), &old_recipe_commands("1.3.3", EXISTING_UNIT));
-
-    // The conversion must keep this lock, or two copies would run under different names.
-    administrator.site.run_everywhere("systemctl stop myapp");
-    administrator.site.run_everywhere(&add_override("myapp", COMMAND));
-    administrator.run("systemctl start myapp");
+        apply(old_cluster(release), &old_recipe_commands(release, EXISTING_UNIT));
     upgrade(&administrator.site);
     administrator.hand_over();
 
-    let editor = format!("sudoedit() {{ echo '{COMMAND}' >>\"$1\"; }}");
-    let steps = conversion("zz-lock.conf");
-    administrator.convert(&format!("{editor}\n{steps}systemctl restart myapp"));
+    administrator.convert(&recipe_commands(EXISTING_UNIT));
     administrator.reboot();
     administrator.override_and_revert(&MYAPP);
+}
+
+#[test(part = "recipes")]
+fn existing_unit_converts_from_1_3_3() {
+    existing_unit_converts_from("1.3.3");
+}
+
+#[test(part = "recipes")]
+fn existing_unit_converts_from_1_3_4() {
+    existing_unit_converts_from("1.3.4");
+}
+
+/// With `PIDFile=`, systemd would take the program for the main process, and not notice that `lock` has died.
+#[test(part = "recipes")]
+fn program_with_a_pid_file_dies_with_its_lock() {
+    needs(&["nginx"]);
+    let site = single_node();
+    let a = &site.machines[0];
+    a.run("mkdir -p /var/log/nginx");
+    let command = "/usr/sbin/nginx -g 'daemon off;'";
+    let recipe = recipe_commands(EXISTING_UNIT).replace("/usr/local/bin/myapp", command);
+    a.paste(&recipe.replace("myapp", "nginx"));
+    a.wait_until("test -s /run/nginx.pid");
+    let pid = a.run("systemctl reload nginx; cat /run/nginx.pid");
+
+    a.run("pids=$(pgrep -x ringrift-p2p --cgroup /system.slice/nginx.service); kill -STOP $pids; kill -KILL $pids");
+    a.wait_until(&format!("test ! -e /proc/{pid}"));
+}
+
+/// Like memcached, this program starts as root with few capabilities, and then changes its user.
+#[test(part = "recipes")]
+fn program_that_changes_its_user_stops_with_the_documented_capability() {
+    const COMMAND: &str = "setpriv --reuid nobody /usr/local/bin/myapp";
+    let site = single_node();
+    let a = &site.machines[0];
+    package::install(&site);
+    a.run(&add_override("myapp", "CapabilityBoundingSet=CAP_SETUID"));
+
+    let spans = Markdown::read("docs/recipes.md").section(EXISTING_UNIT).code_lines();
+    let setting = spans.iter().find(|span| span.contains("=CAP_")).expect("the advice");
+    let recipe = recipe_commands(EXISTING_UNIT).replace("/usr/local/bin/myapp", COMMAND);
+    a.paste(&recipe.replace("[Service]", &format!("[Service]\n{setting}")));
+    a.wait_until("pgrep -u nobody -x myapp");
+
+    // Unlike a stop of the unit, this leaves it to `lock` to stop the program.
+    let pid = a.run("pgrep -u nobody -x myapp");
+    a.run("systemctl stop ringrift-p2p");
+    a.wait_until(&format!("test ! -e /proc/{pid}"));
 }
 
 #[test(part = "recipes")]
@@ -82,7 +122,7 @@ fn service_survives_administration_of_its_lock_unit() {
 }
 
 #[test(part = "recipes")]
-fn service_recipe_converts() {
+fn service_converts_from_1_3_3() {
     let old_recipe = with_default_ttl(&old_recipe_commands("1.3.3", "Service"));
     let mut administrator =
         apply(old_cluster("1.3.3"), &format!("sudo systemctl disable --now myapp\n{old_recipe}"));

@@ -48,15 +48,17 @@ fn old_recipe_commands(release: &str, heading: &str) -> String {
     commands(&old_page(release, "recipes.md"), heading)
 }
 
-/// Returns the changelog's conversion commands that contain `text`.
-fn conversion(text: &str) -> String {
-    Markdown::read("CHANGELOG.md").block_with("sh", text)
-}
-
 /// Returns a cluster of three voters without leader work.
 fn cluster() -> Site {
     let site = Site::boot(3);
     site.create_cluster("", "");
+    site
+}
+
+/// Boots a machine that is the only voter of its cluster.
+fn single_node() -> Site {
+    let site = Site::boot(1);
+    site.machines[0].run(&format!("{SETUP} --new-cluster"));
     site
 }
 

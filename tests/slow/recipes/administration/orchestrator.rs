@@ -2,7 +2,7 @@
 
 use super::copies::{Copies, process_file};
 use super::routine::{Administrator, Placement, Program};
-use super::{commands, conversion, old_file, old_page};
+use super::{commands, old_file, old_page};
 use crate::recipes::site::Site;
 use support::bridge::SUBNET_PREFIX;
 use support::documents::{Markdown, text};
@@ -121,14 +121,36 @@ fn kept_orchestrator_survives_administration() {
     revert_and_crash(&mut administrator);
 }
 
-#[test(part = "recipes")]
-fn kept_orchestrator_converts() {
-    let mut administrator = keep_orchestrator(Some("1.3.3"));
+fn kept_orchestrator_converts_from(release: &str) {
+    let mut administrator = keep_orchestrator(Some(release));
     install_examples(&administrator.site, None);
     administrator.hand_over();
 
-    administrator.convert(&conversion("python-leader"));
+    administrator.convert(&Markdown::read(PAGE).block_with("sh", "python-leader.conf"));
     revert_and_crash(&mut administrator);
+}
+
+#[test(part = "recipes")]
+fn kept_orchestrator_converts_from_1_3_3() {
+    kept_orchestrator_converts_from("1.3.3");
+}
+
+#[test(part = "recipes")]
+fn kept_orchestrator_converts_from_1_3_4() {
+    kept_orchestrator_converts_from("1.3.4");
+}
+
+/// With jq 1.6, `jq -e` takes the output of a failed request for a reply.
+#[test(part = "recipes")]
+fn orchestrator_is_not_notified_while_the_node_is_down() {
+    let site = Site::boot(1);
+    let a = &site.machines[0];
+    a.install("python-leader", &text("examples/python-leader.sh"));
+    a.install("curl", "echo \"$*\" >>/tmp/requests; exit 7");
+
+    a.assert_fails("MAINPID=999999 python-leader", "kill");
+    let requests = a.run("cat /tmp/requests");
+    assert!(requests.contains("8771/leader") && !requests.contains("8770"), "{requests}");
 }
 
 #[test(part = "recipes")]

@@ -4,11 +4,13 @@ use std::path::Path;
 use std::process::Command;
 
 use super::routine::{Administrator, Placement, Program, Work, add_override};
-use super::{cluster, conversion, old_cluster, old_page, upgrade};
+use super::{cluster, old_cluster, old_page, upgrade};
 use crate::recipes::site::Site;
 use support::documents::Markdown;
 use support::harness::needs;
 use support::process::run_checked;
+
+pub(super) const PAGE: &str = "docs/redis.md";
 
 const BATCH_SIZE: usize = 100;
 
@@ -105,7 +107,7 @@ fn crash_primary(administrator: &mut Administrator<ConfirmedWrites>) {
 
 #[test(part = "recipes")]
 fn redis_survives_administration() {
-    let mut administrator = apply(cluster(), &Markdown::read("docs/redis.md"));
+    let mut administrator = apply(cluster(), &Markdown::read(PAGE));
     administrator.run_routine(&Program {
         unit: "redis-server",
         command: COMMAND,
@@ -119,20 +121,86 @@ fn redis_survives_administration() {
     crash_primary(&mut administrator);
 }
 
-#[test(part = "recipes")]
-fn redis_recipe_converts_after_its_file_was_put_back() {
-    let mut administrator = apply(old_cluster("1.3.3"), &old_page("1.3.3", "redis.md"));
+/// Adds members to the set `live` until it is stopped, and logs those that `WAIT` has confirmed.
+const WRITER: &str = r#"
+n=0
+while n=$((n + 1)); do
+    reply=$(printf 'sadd live %s\nwait 1 1000\n' $n | timeout 5 redis-cli -p 16379 2>&1 | paste -s)
+    case $reply in 1?[12]) echo $n >>/tmp/confirmed ;; esac
+    sleep 0.02
+done
+"#;
+
+/// Converts a cluster whose `redis.conf` has been put back, while a client writes.
+fn redis_converts_from(release: &str) {
+    let mut administrator = apply(old_cluster(release), &old_page(release, "redis.md"));
     upgrade(&administrator.site);
     administrator.run(&format!("{PUT_BACK}; systemctl restart redis-server"));
+    administrator.site.machines[0].install("writer", WRITER);
+    administrator.site.machines[0].run("systemd-run --unit writer writer");
+    administrator.site.machines[0].wait_until("test -s /tmp/confirmed");
 
-    // The steps restart nothing, and restarts without a pause are harmless after them.
-    let steps =
-        conversion("aof_") + &Markdown::read("docs/redis.md").block_with("sh", "ExecStart=");
-    administrator.run(&format!(
-        "pid=$(systemctl show -P MainPID redis-server)
-         {steps}
-         [ $(systemctl show -P MainPID redis-server) = $pid ]"
-    ));
-    administrator.run("systemctl restart redis-server");
+    // The first block must run on a live primary too, and restart no Redis.
+    let [install, configure] = set_up_blocks(&Markdown::read(PAGE)).try_into().unwrap();
+    let leader = administrator.expect_one_copy("the start of the writer");
+    for index in [leader, (leader + 1) % 3, (leader + 2) % 3] {
+        let machine = &administrator.site.machines[index];
+        let pid = machine.run("systemctl show -P MainPID redis-server");
+        machine.paste(&install);
+        assert_eq!(machine.run("systemctl show -P MainPID redis-server"), pid);
+        administrator.expect_one_copy("redis.sh install");
+    }
+    administrator.convert(&configure);
+
+    let client = &administrator.site.machines[0];
+    client.run("systemctl stop writer");
+    client.wait_until(
+        "redis-cli -e -p 16379 set probe 1
+         redis-cli -p 16379 smembers live >/tmp/stored
+         ! grep -vxFf /tmp/stored /tmp/confirmed",
+    );
+
+    // Restarts without a pause are harmless now.
+    administrator.run(&format!("{PUT_BACK}; systemctl restart redis-server"));
     crash_primary(&mut administrator);
+}
+
+#[test(part = "recipes")]
+fn redis_converts_from_1_3_3() {
+    redis_converts_from("1.3.3");
+}
+
+#[test(part = "recipes")]
+fn redis_converts_from_1_3_4() {
+    redis_converts_from("1.3.4");
+}
+
+/// Returns the page's commands that save a snapshot, and that restore it.
+pub(super) fn backup_commands() -> (String, String) {
+    let section = Markdown::read(PAGE).section("Back up and restore Redis");
+    (section.code_lines().remove(0), section.block("sh"))
+}
+
+#[test(part = "recipes")]
+fn snapshot_is_restored_after_a_mistake() {
+    let mut administrator = apply(cluster(), &Markdown::read(PAGE));
+    let (back_up, restore) = backup_commands();
+    administrator.site.machines[0].paste(&back_up);
+    let snapshot = administrator.site.machines[0].run("base64 ~admin/backup.rdb");
+    administrator
+        .site
+        .run_everywhere(&format!("base64 -d >~admin/backup.rdb <<END\n{snapshot}\nEND"));
+    let saved_batches = administrator.work.batches;
+
+    // The second restore finds the files that the first has moved away.
+    for _ in 0..2 {
+        administrator.hand_over();
+        administrator.site.machines[0].wait_until("redis-cli -e -p 16379 flushall");
+        administrator.site.run_everywhere("systemctl stop redis-server");
+        administrator.site.paste_everywhere(&restore);
+
+        administrator.work.batches = saved_batches;
+        administrator.expect_one_copy("the restore");
+    }
+    administrator.reboot();
 }

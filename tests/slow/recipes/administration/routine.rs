@@ -75,10 +75,10 @@ impl<W: Work> Administrator<W> {
         self.expect_one_copy(script);
     }
 
-    /// Runs a script on one machine at a time, and lets the work move after each.
-    pub(super) fn convert(&mut self, script: &str) {
+    /// Pastes commands on one machine at a time, and lets the work move after each.
+    pub(super) fn convert(&mut self, commands: &str) {
         for index in 0..self.site.machines.len() {
-            self.site.machines[index].run(script);
+            self.site.machines[index].paste(commands);
             self.hand_over();
         }
     }

@@ -2,9 +2,10 @@
 
 use super::copies::Copies;
 use super::package::{self, MYAPP};
+use super::pasting::boot_with_mount;
 use super::routine::{Administrator, Placement, add_override};
-use super::{cluster, conversion, old_cluster, old_recipe_commands, recipe_commands, upgrade};
-use crate::recipes::site::{CONFIG, SETUP, Site};
+use super::{cluster, old_cluster, old_recipe_commands, recipe_commands, single_node, upgrade};
+use crate::recipes::site::{SETUP, Site};
 use support::documents::Markdown;
 
 pub(super) const RECIPE: &str = "Units on the leader";
@@ -37,13 +38,15 @@ fn new_machine_joins_and_then_applies_the_recipe() {
     let site = Site::boot(2);
     let [a, b] = [0, 1].map(|machine| &site.machines[machine]);
     package::install(&site);
-    a.run(&format!("{SETUP} --new-cluster\n{}", recipe_commands(RECIPE)));
+    a.run(&format!("{SETUP} --new-cluster"));
+    a.paste(&recipe_commands(RECIPE));
     a.wait_until("systemctl is-active myapp");
 
     let script = a.run("tail -n +2 /usr/local/bin/leader-units");
     b.install("leader-units", &script);
     let token = a.run("ringrift-p2p invite --quiet");
-    b.run(&format!("{SETUP} --join {token}\n{}", recipe_commands(RECIPE)));
+    b.run(&format!("{SETUP} --join {token}"));
+    b.paste(&recipe_commands(RECIPE));
     b.assert_fails("systemctl restart myapp; systemctl is-active myapp", "inactive");
 }
 
@@ -65,12 +68,12 @@ fn setup_reads_lists_and_purges_the_drop_ins() {
     let a = &site.machines[0];
     package::install(&site);
     a.run(&format!("useradd -m ann; {SETUP} --new-cluster"));
-    a.run(&recipe_commands(RECIPE));
+    a.paste(&recipe_commands(RECIPE));
 
     // After a purge, the next node must not run as root.
     a.run(&format!("ringrift-p2p setup --remove --purge; {SETUP} --new-cluster"));
     assert_eq!(a.run("systemctl show -P User ringrift-p2p"), "ringrift-p2p");
-    a.run(&recipe_commands(RECIPE));
+    a.paste(&recipe_commands(RECIPE));
 
     let removal = a.run("ringrift-p2p setup --remove");
     assert!(removal.contains("/usr/local/lib/systemd/system/myapp.service.d/"), "{removal}");
@@ -87,19 +90,56 @@ fn backup_has_the_drop_ins() {
     }
 }
 
+/// The node needs the recipe's hook before the recipe can be run again.
 #[test(part = "recipes")]
-fn units_recipe_converts() {
-    let mut administrator = apply(old_cluster("1.3.3"), &old_recipe_commands("1.3.3", RECIPE));
+fn restored_machine_runs_the_units_only_on_the_leader() {
+    let recovery = Markdown::read("docs/recovery.md");
+    let old_site = single_node();
+    package::install(&old_site);
+    let old = &old_site.machines[0];
+    old.paste(&recipe_commands(RECIPE));
+    old.paste(&recovery.block_with("sh", "tar -c"));
+    let backup = old.run("base64 ~admin/backup.tar");
+    drop(old_site);
+
+    // This machine does not find the archive's drop-ins at boot.
+    let mut site = boot_with_mount("/usr/local");
+    package::install(&site);
+    let a = &mut site.machines[0];
+    a.run(&format!(
+        "systemctl disable --now myapp; base64 -d >~admin/backup.tar <<END\n{backup}\nEND"
+    ));
+    a.paste(&recovery.block_with("sh", "tar -x"));
+    a.try_run(&format!("{SETUP} --node a"));
+    a.run("ringrift-p2p leader || ringrift-p2p voters init");
+    a.wait_until("systemctl is-active myapp");
+
+    a.paste(&recipe_commands(RECIPE));
+    a.reboot();
+    a.wait_until("systemctl is-active myapp");
+    a.assert_fails(
+        "systemctl stop ringrift-p2p; systemctl start myapp; systemctl is-active myapp",
+        "inactive",
+    );
+}
+
+fn units_convert_from(release: &str) {
+    let mut administrator = apply(old_cluster(release), &old_recipe_commands(release, RECIPE));
     upgrade(&administrator.site);
     administrator.hand_over();
 
-    // Without the conversion, the new recipe fails at `check`, and must leave the units alone.
-    administrator.run(&format!("cp {CONFIG} /var/tmp/hosts.yaml"));
-    administrator.attempt(&recipe_commands(RECIPE));
-    administrator.run(&format!("cp /var/tmp/hosts.yaml {CONFIG}"));
-    administrator.hand_over();
-
-    let steps = [conversion("leader-units"), recipe_commands(RECIPE), conversion("units}.conf")];
-    administrator.convert(&steps.concat());
+    administrator.convert(&recipe_commands(RECIPE));
+    administrator
+        .run("test -z \"$(find /etc/systemd/system -name root.conf -o -name units.conf)\"");
     revert_and_crash(&mut administrator);
+}
+
+#[test(part = "recipes")]
+fn units_recipe_converts_from_1_3_3() {
+    units_convert_from("1.3.3");
+}
+
+#[test(part = "recipes")]
+fn units_recipe_converts_from_1_3_4() {
+    units_convert_from("1.3.4");
 }

@@ -2,7 +2,9 @@
 
 use super::super::containers::{MYAPP, build_podman_image};
 use super::super::{old_recipe_commands, recipe_commands};
-use super::{Recipe, boot_with_mount, fail_each_command, reboot_with_mount, single_node};
+use super::{
+    Recipe, boot_with_mount, fail_each_command, reboot_with_mount, single_node, wait_until,
+};
 use crate::recipes::coordinator::container::{RECIPE, start_docker};
 use crate::recipes::site::{SETUP, Site};
 use support::systemd::machine::Machine;
@@ -14,7 +16,7 @@ fn podman_survives_failed_commands() {
     build_podman_image(&site.machines[0]);
     let recipe = Recipe {
         blocks: vec![recipe_commands("Podman")],
-        assert_complete: |machine| machine.wait_until(&format!("{IS_DELEGATED}; pgrep -x myapp")),
+        assert_complete: |machine| wait_until(machine, &format!("{IS_DELEGATED}; pgrep -x myapp")),
     };
     fail_each_command(site, &recipe, |machine| {
         machine.run(&format!("! systemctl is-enabled ringrift-lock@web || {IS_DELEGATED}"));

@@ -2,7 +2,9 @@
 
 use super::super::locks::EXISTING_UNIT;
 use super::super::{old_recipe_commands, package, recipe_commands};
-use super::{Recipe, boot_with_mount, fail_each_command, reboot_with_mount, single_node};
+use super::{
+    Recipe, boot_with_mount, fail_each_command, reboot_with_mount, single_node, wait_until,
+};
 use crate::recipes::site::{SETUP, Site};
 use support::documents::Markdown;
 use support::systemd::machine::Machine;
@@ -12,7 +14,7 @@ const RUNS_UNDER_LOCK: &str = "grep -qz ^RINGRIFT_LOCK=myapp /proc/$(pgrep -x my
 fn existing_unit() -> Recipe {
     let assert_complete = |machine: &Machine| {
         machine.run("systemctl is-enabled myapp");
-        machine.wait_until(RUNS_UNDER_LOCK);
+        wait_until(machine, RUNS_UNDER_LOCK);
     };
     Recipe { blocks: vec![recipe_commands(EXISTING_UNIT)], assert_complete }
 }
@@ -24,12 +26,12 @@ fn install_spare(site: &Site) {
 }
 
 fn assert_no_copy_without_lock(machine: &Machine) {
-    machine.wait_until(&format!("! systemctl is-active myapp || {RUNS_UNDER_LOCK}"));
+    wait_until(machine, &format!("! systemctl is-active myapp || {RUNS_UNDER_LOCK}"));
 }
 
 fn assert_restarts_under_lock(machine: &Machine) {
     machine.run("systemctl daemon-reload; systemctl restart myapp");
-    machine.wait_until(RUNS_UNDER_LOCK);
+    wait_until(machine, RUNS_UNDER_LOCK);
 }
 
 #[test(part = "recipes")]

@@ -12,7 +12,8 @@ mod orchestrator;
 mod redis;
 mod units;
 
-use crate::recipes::site::{SETUP, Site};
+use super::single_node;
+use crate::recipes::site::Site;
 use support::systemd::machine::Machine;
 
 /// Puts `shim.sh` in front of every program, except shells and those that only read.
@@ -72,15 +73,8 @@ impl Recipe {
     }
 }
 
-/// Boots a machine that is the only voter of its cluster.
-fn single_node() -> Site {
-    let site = Site::boot(1);
-    site.machines[0].run(&format!("{SETUP} --new-cluster"));
-    site
-}
-
 /// Boots a machine on which `directory` is a mount, as `/usr/local` is on openSUSE.
-fn boot_with_mount(directory: &str) -> Site {
+pub(super) fn boot_with_mount(directory: &str) -> Site {
     let site = Site::boot(1);
     site.machines[0].run(&format!(
         "mkdir -p /var/local-mount/{{bin,lib}}
@@ -144,6 +138,12 @@ fn reboot_with_mount(mut site: Site, recipe: &Recipe, old_commands: &str) {
         (recipe.assert_complete)(machine);
         machine.power_off();
     }
+}
+
+/// Like [`Machine::wait_until`], but polls slowly, because these tests wait for hundreds of elections.
+#[track_caller]
+fn wait_until(machine: &Machine, script: &str) {
+    machine.wait_until(&format!("trap 'sleep 0.4' ERR\n{script}"));
 }
 
 /// Pastes commands that must fail with `remedy` in their output, and change no file.

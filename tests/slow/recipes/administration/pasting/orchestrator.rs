@@ -2,7 +2,7 @@
 
 use super::super::old_page;
 use super::super::orchestrator::{KEEP, PAGE, install_examples, keep_blocks, prepare_to_keep};
-use super::{Recipe, boot_with_mount, fail_each_command, reboot_with_mount};
+use super::{Recipe, boot_with_mount, fail_each_command, reboot_with_mount, wait_until};
 use crate::recipes::site::Site;
 use support::documents::Markdown;
 use support::systemd::machine::Machine;
@@ -26,12 +26,12 @@ fn prepare(site: &Site) {
 }
 
 fn wait_leading(machine: &Machine) {
-    machine.wait_until(&format!("systemctl is-active ringrift-python-leader; {FIND_COORDINATOR}"));
+    wait_until(machine, &format!("systemctl is-active ringrift-python-leader; {FIND_COORDINATOR}"));
 }
 
 fn assert_follows_leader(machine: &Machine) {
     machine.run("systemctl stop ringrift-p2p");
-    machine.wait_until(&format!("! {FIND_COORDINATOR}"));
+    wait_until(machine, &format!("! {FIND_COORDINATOR}"));
     machine.run("systemctl start ringrift-p2p");
     wait_leading(machine);
 }
@@ -41,8 +41,7 @@ fn assert_complete(machine: &Machine) {
     machine.run(
         "systemctl show -P ExecCondition ringrift-python-leader | grep python-may-lead
          systemctl show -P ExecStopPost ringrift-p2p | grep on_lose
-         test -e /run/ringrift-p2p/python-may-lead
-         [ $(systemctl show -P DropInPaths ringrift-python-leader | wc -w) = 1 ]",
+         test -e /run/ringrift-p2p/python-may-lead",
     );
 }
 

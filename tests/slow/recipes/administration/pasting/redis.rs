@@ -1,13 +1,15 @@
 //! "Set up Redis" and "Back up and restore Redis", on a server that has data.
 
 use super::super::old_page;
-use super::super::redis::{PUT_BACK, set_up_blocks, start_redis};
-use super::{Recipe, boot_with_mount, fail_each_command, reboot_with_mount, single_node};
-use crate::recipes::site::{SETUP, Site};
+use super::super::redis::{COMMAND, PAGE, PUT_BACK, backup_commands, set_up_blocks, start_redis};
+use super::super::routine::add_override;
+use super::{
+    Recipe, assert_refused, boot_with_mount, fail_each_command, reboot_with_mount, single_node,
+    wait_until,
+};
+use crate::recipes::site::{CONFIG, SETUP, Site};
 use support::documents::Markdown;
 use support::systemd::machine::Machine;
-
-const PAGE: &str = "docs/redis.md";
 
 fn set_up() -> Recipe {
     Recipe { blocks: set_up_blocks(&Markdown::read(PAGE)), assert_complete: assert_durable_primary }
@@ -21,12 +23,12 @@ fn start_redis_with_data(site: &Site) {
 /// Restarts Redis and the node, as the next reboot will.
 fn assert_data_survives_restart(machine: &Machine) {
     machine.run("systemctl reset-failed; systemctl restart redis-server ringrift-p2p");
-    machine.wait_until("[ $(redis-cli scard existing) = 1000 ]; ringrift-p2p check");
+    wait_until(machine, "[ $(redis-cli scard existing) = 1000 ]; ringrift-p2p check");
 }
 
 /// The command line must have the settings, because `redis.conf` can be replaced.
 fn assert_durable_primary(machine: &Machine) {
-    machine.wait_until("redis-cli -e -p 16379 set new 1");
+    wait_until(machine, "redis-cli -e -p 16379 set new 1");
     assert_eq!(machine.run("redis-cli scard existing"), "1000");
     let command = machine.run("systemctl show -P ExecStart redis-server");
     assert_eq!(command.matches("--appendonly yes").count(), 1, "{command}");
@@ -61,4 +63,142 @@ fn set_up_survives_a_reboot_with_a_mount() {
     site.run_everywhere(&format!("{SETUP} --new-cluster"));
     start_redis_with_data(&site);
     reboot_with_mount(site, &set_up(), &set_up_blocks(&old_page("1.3.4", "redis.md")).concat());
+}
+
+/// Until the restore has completed, Redis must have either the snapshot or all of its newer data.
+#[test(part = "recipes")]
+fn restore_survives_failed_commands() {
+    let site = single_node();
+    let machine = &site.machines[0];
+    start_redis_with_data(&site);
+    set_up().apply(machine);
+
+    let (back_up, restore) = backup_commands();
+    machine.paste(&back_up);
+    machine.run("redis-cli -e set mistake 1");
+    assert_refused(machine, &restore, "Stop Redis first");
+    let empty_snapshot =
+        "mkdir empty; cd empty; touch backup.rdb; sudo systemctl stop redis-server";
+    assert_refused(machine, &format!("{empty_snapshot}\n{restore}"), "RDB");
+
+    let recipe = Recipe {
+        blocks: vec!["sudo systemctl stop redis-server\n".to_owned(), restore],
+        assert_complete: |machine| {
+            assert_durable_primary(machine);
+            assert_eq!(machine.run("redis-cli exists mistake"), "0");
+        },
+    };
+    fail_each_command(site, &recipe, assert_data_survives_restart);
+}
+
+/// Restarts Redis with these lines added to the package's `redis.conf`.
+fn restart_with(machine: &Machine, lines: &str) {
+    machine.run(&format!(
+        "{PUT_BACK}
+         cat >>/etc/redis/redis.conf <<'END'\n{lines}\nEND
+         systemctl reset-failed; systemctl restart redis-server
+         until ss -Hltp | grep redis-server; do sleep 0.1; done"
+    ));
+}
+
+#[test(part = "recipes")]
+fn install_refuses_a_server_that_it_cannot_manage() {
+    let site = single_node();
+    let machine = &site.machines[0];
+    start_redis_with_data(&site);
+    let install = set_up().blocks.remove(0);
+
+    for (lines, remedy) in [
+        ("port 6380", "must be running on 127.0.0.1:6379"),
+        ("rename-command CONFIG \"\"", "must allow the command CONFIG"),
+        ("requirepass secret", "REDISCLI_AUTH='PASSWORD'"),
+        ("cluster-enabled yes\ndbfilename cluster.rdb", "Redis Cluster"),
+    ] {
+        restart_with(machine, lines);
+        assert_refused(machine, &install, remedy);
+    }
+
+    restart_with(machine, "");
+    machine.run(
+        "echo sentinel monitor main 127.0.0.1 6379 1 >/tmp/sentinel.conf
+         systemd-run --unit sentinel redis-server /tmp/sentinel.conf --sentinel",
+    );
+    wait_until(machine, "redis-cli client list | grep sentinel");
+    assert_refused(machine, &install, "Sentinel");
+
+    machine.run("systemctl stop sentinel redis-server");
+    assert_refused(machine, &install, "must be running");
+
+    machine.run("systemd-run --unit wrapped sh -c 'redis-server --save \"\" & wait'");
+    wait_until(machine, "redis-cli -e ping");
+    assert_refused(machine, &install, "main process of a systemd service");
+    machine.run("systemctl stop wrapped");
+
+    // The client of Redis 6.0 lacks the option -e.
+    machine.install("redis-cli", "[ $1 != -e ] && printf 'redis_version:6.0.16\\r\\n'");
+    assert_refused(machine, &install, "needs Redis 7 or later");
+    machine.run("rm /usr/local/bin/redis-cli; test ! -e /var/lib/redis/appendonlydir");
+
+    // The second block must not give the node hooks that it cannot run.
+    assert!(!machine.try_paste(&set_up().blocks[1]).0);
+    assert_data_survives_restart(machine);
+}
+
+#[test(part = "recipes")]
+fn install_needs_masterauth_and_reads_the_password_as_systemd_does() {
+    let site = single_node();
+    let machine = &site.machines[0];
+    start_redis(&site);
+    let install = set_up().blocks.remove(0);
+    let save_password = |line: &str| {
+        machine.run(&format!(
+            "cat >/etc/default/ringrift-p2p <<'END'\nREDISCLI_AUTH=old\n{line}\nEND"
+        ));
+    };
+
+    restart_with(machine, r"requirepass 'a$b c\d'");
+    save_password(r"REDISCLI_AUTH='a$b c\d'");
+    assert_refused(machine, &install, "masterauth");
+
+    restart_with(machine, "requirepass 'a$b c\\d'\nmasterauth 'a$b c\\d'");
+    for line in
+        [r"REDISCLI_AUTH='a$b c\d'", r#"REDISCLI_AUTH="a\$b c\d""#, r" REDISCLI_AUTH = a$b\ c\\d "]
+    {
+        save_password(line);
+        machine.paste(&set_up().blocks.concat());
+        wait_until(machine, r"REDISCLI_AUTH='a$b c\d' redis-cli -e -p 16379 set new 1");
+    }
+}
+
+#[test(part = "recipes")]
+fn install_waits_for_the_append_only_file_and_keeps_the_options() {
+    let site = single_node();
+    let machine = &site.machines[0];
+    start_redis_with_data(&site);
+    let command = format!("ExecStart=\nExecStart={COMMAND} \\\n  --maxclients 77");
+    machine.run(&add_override("redis-server", &command));
+    assert_data_survives_restart(machine);
+
+    // Writing the one key takes three seconds.
+    machine.run("redis-cli -e config set rdb-key-save-delay 3000000");
+    machine.paste(&set_up().blocks[0]);
+    machine.run("systemctl kill -s KILL redis-server");
+    assert_data_survives_restart(machine);
+
+    machine.run("systemctl revert redis-server");
+    set_up().apply(machine);
+    assert_data_survives_restart(machine);
+    assert_eq!(machine.run("redis-cli config get maxclients"), "maxclients\n77");
+}
+
+#[test(part = "recipes")]
+fn configuration_with_other_hooks_stays_valid() {
+    let site = single_node();
+    let machine = &site.machines[0];
+    start_redis_with_data(&site);
+    machine.run(&format!("echo 'hooks: {{on_gain: [/bin/true]}}' >>{CONFIG}"));
+
+    let (succeeded, output) = machine.try_paste(&set_up().blocks.concat());
+    assert!(!succeeded && output.contains("duplicate"), "{output}");
+    assert_data_survives_restart(machine);
 }

@@ -2,8 +2,11 @@
 
 use super::super::units::RECIPE;
 use super::super::{old_recipe_commands, package, recipe_commands};
-use super::{Recipe, boot_with_mount, fail_each_command, reboot_with_mount, single_node};
-use crate::recipes::site::{SETUP, Site};
+use super::{
+    Recipe, assert_refused, boot_with_mount, fail_each_command, reboot_with_mount, single_node,
+    wait_until,
+};
+use crate::recipes::site::{CONFIG, SETUP, Site};
 use support::systemd::machine::Machine;
 
 fn recipe() -> Recipe {
@@ -30,13 +33,13 @@ fn assert_stopped_without_node(machine: &Machine, script: &str) {
 
 fn assert_follows_leader(machine: &Machine) {
     assert_stopped_without_node(machine, "");
-    machine.wait_until("systemctl is-active myapp");
+    wait_until(machine, "systemctl is-active myapp");
 }
 
 fn assert_restricted(machine: &Machine) {
-    machine.wait_until("systemctl is-active myapp; systemctl is-active worker");
+    wait_until(machine, "systemctl is-active myapp; systemctl is-active worker");
     assert_stopped_without_node(machine, "systemctl start myapp worker");
-    machine.wait_until("systemctl is-active myapp");
+    wait_until(machine, "systemctl is-active myapp");
 }
 
 #[test(part = "recipes")]
@@ -46,7 +49,7 @@ fn units_survive_failed_commands() {
     site.run_everywhere("systemctl disable --now myapp");
     fail_each_command(site, &recipe(), |machine| {
         assert_stopped_without_node(machine, "");
-        machine.wait_until("ringrift-p2p check; ringrift-p2p status --check");
+        wait_until(machine, "ringrift-p2p status --check; ringrift-p2p check");
     });
 }
 
@@ -61,14 +64,14 @@ fn units_of_1_3_4_survive_failed_commands() {
     let recipe = Recipe {
         blocks: vec![recipe_commands(RECIPE).replace("myapp worker", "myapp")],
         assert_complete: |machine| {
-            machine.wait_until("systemctl is-active myapp");
+            wait_until(machine, "systemctl is-active myapp");
             machine.assert_fails("systemctl is-active worker", "inactive");
             assert_eq!(machine.run("systemctl show -P DropInPaths worker"), "");
         },
     };
     fail_each_command(converted_from("1.3.4"), &recipe, |machine| {
         assert_stopped_without_node(machine, "systemctl start myapp");
-        machine.wait_until("systemctl is-active myapp");
+        wait_until(machine, "systemctl is-active myapp");
     });
 }
 
@@ -78,4 +81,100 @@ fn units_survive_a_reboot_with_a_mount() {
     site.run_everywhere(&format!("{SETUP} --new-cluster"));
     package::install(&site);
     reboot_with_mount(site, &recipe(), &old_recipe_commands("1.3.4", RECIPE));
+}
+
+#[test(part = "recipes")]
+fn script_refuses_a_node_with_its_own_user() {
+    let site = Site::boot(1);
+    let machine = &site.machines[0];
+    package::install(&site);
+    machine.run("install /tmp/dist/ringrift-p2p /usr/bin");
+    assert_refused(machine, &recipe_commands(RECIPE), "no node");
+
+    machine
+        .run(&format!("rm /usr/bin/ringrift-p2p; {SETUP} --new-cluster --user admin -- sleep 600"));
+    assert_refused(machine, &recipe_commands(RECIPE), "Give each unit a lock");
+}
+
+#[test(part = "recipes")]
+fn script_refuses_units_that_it_cannot_restrict() {
+    let site = converted_from("1.3.4");
+    let machine = &site.machines[0];
+    machine.run(
+        r"cd /etc/systemd/system
+          printf '[Service]\nExecStart=/bin/true\n' | tee /srv/linked.service /srv/linked@.service >early.service
+          printf '[Unit]\nBefore=network.target\n' >>early.service
+          printf '[Socket]\nListenStream=/run/early\n' >early.socket
+          systemctl link /srv/linked.service /srv/linked@.service
+          systemctl mask masked
+          systemctl add-wants multi-user.target early.service
+          systemctl daemon-reload",
+    );
+
+    for (unit, remedy) in [
+        ("missing", "correct its name"),
+        ("masked", "unmask"),
+        ("--help", "correct its name"),
+        ("linked", "Replace it with a copy"),
+        ("linked@1", "Replace it with a copy"),
+        ("early.socket", "starts before the node"),
+        ("early", "starts before the node"),
+    ] {
+        assert_refused(machine, &recipe_commands(RECIPE).replace("worker", unit), remedy);
+    }
+
+    machine.run("echo 'logger started' >>/usr/local/bin/leader-units");
+    assert_refused(machine, &recipe_commands(RECIPE), "logger started");
+    assert_restricted(machine);
+}
+
+#[test(part = "recipes")]
+fn script_refuses_other_hooks_until_they_call_it() {
+    let site = single_node();
+    let machine = &site.machines[0];
+    package::install(&site);
+    machine.run(&format!("cp {CONFIG} /tmp/plain.yaml"));
+    let set_hooks = |hooks: &str| {
+        machine.run(&format!("cat /tmp/plain.yaml - >{CONFIG} <<'END'\n{hooks}\nEND"));
+    };
+
+    for hooks in [
+        "hooks: {on_gain: [/bin/true]}",
+        "hooks.on_gain: [/usr/local/bin/leader-units, start]",
+        "hooks:\n  on_gain:\n  - systemctl\n  - start\n  - myapp\n  on_lose: [systemctl, stop, myapp]",
+        "hooks:\n  on_gain: [systemctl, start, myapp, worker, other]\n  on_lose: [systemctl, stop, myapp, worker, other]",
+        "hooks: {on_gain: [/usr/local/bin/ringrift-p2p, status], on_lose: [/usr/local/bin/ringrift-p2p, status]}",
+    ] {
+        set_hooks(hooks);
+        assert_refused(
+            machine,
+            &recipe_commands(RECIPE),
+            "on_lose: [/usr/local/bin/leader-units, stop]",
+        );
+    }
+
+    machine.install("own-hook", "exec /usr/local/bin/leader-units $1");
+    for hooks in [
+        "hooks:\n  on_gain: [/usr/local/bin/leader-units, start]\n  on_lose: [sh, -c, \"echo\\nleader-units stop\"]",
+        "hooks: {on_gain: [/usr/local/bin/own-hook, start], on_lose: [own-hook, stop]}",
+        "hooks:\n  grace: 2s",
+    ] {
+        set_hooks(hooks);
+        recipe().apply(machine);
+    }
+}
+
+#[test(part = "recipes")]
+fn script_keeps_edits_of_the_drop_ins_of_1_3_3() {
+    let site = converted_from("1.3.3");
+    let machine = &site.machines[0];
+    machine.run(
+        "cd /etc/systemd/system/ringrift-p2p.service.d
+         echo ProtectHome=no >>root.conf
+         echo TimeoutStopSec=5min >>units.conf",
+    );
+
+    recipe().apply(machine);
+    assert_eq!(machine.run("systemctl show -P ProtectHome ringrift-p2p"), "no");
+    assert_eq!(machine.run("systemctl show -P TimeoutStopUSec ringrift-p2p"), "5min");
 }
