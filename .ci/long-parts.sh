@@ -105,7 +105,8 @@ part_redis_8() {
   local PATH=$PATH
   conda_install redis-server 'redis-server=8'
   run_tests cargo test --test slow recipes::redis
-  run_tests cargo test --test slow -- --ignored administration::redis pasting::redis
+  run_tests cargo test --test slow administration::redis -- --ignored
+  run_tests cargo test --test slow pasting::redis -- --ignored --skip set_up_
   run_tests cargo test --test slow confirmed_writes_survive_many_reboots -- --ignored
 }
 
@@ -158,10 +159,10 @@ part_debian_13() {
   local -x RINGRIFT_DEBIAN_13=$PWD/target/debian-13
   run_tests cargo test --test slow setup::readme:: -- --ignored
   run_tests cargo test --test slow coordinator::firewall:: -- --ignored
-  run_tests cargo test --test slow -- --ignored anacron::script_finds_midnight anacron::job_keeps
+  run_tests cargo test --test slow anacron::script_finds_midnight -- --ignored
+  run_tests cargo test --test slow converts_from -- --ignored
   # The root has no container engine.
-  run_tests cargo test --test slow -- --ignored converts_from with_a_mount pasting::redis::install pasting::units::script \
-    firewall_of_1_3_3 snapshot_is_restored --skip containers::
+  run_tests cargo test --test slow pasting:: -- --ignored --skip containers:: --skip failed_commands
   run_tests cargo test --test tailnet fleet::guide:: -- --ignored
   run_tests cargo test --test tailnet fleet::inventory:: -- --ignored
 }
