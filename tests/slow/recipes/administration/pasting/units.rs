@@ -178,3 +178,34 @@ fn script_keeps_edits_of_the_drop_ins_of_1_3_3() {
     assert_eq!(machine.run("systemctl show -P ProtectHome ringrift-p2p"), "no");
     assert_eq!(machine.run("systemctl show -P TimeoutStopUSec ringrift-p2p"), "5min");
 }
+
+/// The refusal of a unit that starts before the node recommends these settings.
+#[test(part = "recipes")]
+fn script_accepts_a_mount_and_a_socket_that_follow_its_advice() {
+    let mut site = single_node();
+    package::install(&site);
+    let machine = &mut site.machines[0];
+    machine.run(
+        r"cd /etc/systemd/system
+          printf '[Mount]\nWhat=tmpfs\nWhere=/data\nType=tmpfs\n' >data.mount
+          printf '[Socket]\nListenStream=/run/myapp\n' >myapp.socket
+          systemctl daemon-reload",
+    );
+    let commands = recipe_commands(RECIPE).replace("myapp worker", "data.mount myapp.socket myapp");
+
+    assert_refused(machine, &commands, "nofail");
+    machine.run("echo Options=nofail >>/etc/systemd/system/data.mount; systemctl daemon-reload");
+    assert_refused(machine, &commands, "DefaultDependencies=no");
+    machine.run(
+        r"printf '[Unit]\nDefaultDependencies=no\n' >>/etc/systemd/system/myapp.socket
+          systemctl daemon-reload",
+    );
+    machine.paste(&commands);
+
+    let all_active =
+        "mountpoint /data; systemctl is-active myapp.socket; systemctl is-active myapp";
+    wait_until(machine, all_active);
+    machine.reboot();
+    wait_until(machine, all_active);
+    machine.run("systemctl stop ringrift-p2p; ! systemctl is-active data.mount myapp.socket myapp");
+}
