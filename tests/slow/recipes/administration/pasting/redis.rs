@@ -77,6 +77,7 @@ fn restore_survives_failed_commands() {
     machine.paste(&back_up);
     machine.run("redis-cli -e set mistake 1");
     assert_refused(machine, &restore, "Stop Redis first");
+    assert_refused(machine, &restore.replace("redis-server", "other-unit"), "Stop Redis first");
     let empty_snapshot =
         "mkdir empty; cd empty; touch backup.rdb; sudo systemctl stop redis-server";
     assert_refused(machine, &format!("{empty_snapshot}\n{restore}"), "RDB");
@@ -198,7 +199,22 @@ fn configuration_with_other_hooks_stays_valid() {
     start_redis_with_data(&site);
     machine.run(&format!("echo 'hooks: {{on_gain: [/bin/true]}}' >>{CONFIG}"));
 
-    let (succeeded, output) = machine.try_paste(&set_up().blocks.concat());
-    assert!(!succeeded && output.contains("duplicate"), "{output}");
+    let [install, configure] = set_up().blocks.try_into().unwrap();
+    machine.paste(&install);
+    assert_refused(machine, &configure, "duplicate");
     assert_data_survives_restart(machine);
+}
+
+#[test(part = "recipes")]
+fn install_does_not_reset_an_edited_port() {
+    const EDIT: &str = "sed -i s/^FORWARDED_PORT=.*/FORWARDED_PORT=16380/";
+    let site = single_node();
+    let machine = &site.machines[0];
+    start_redis(&site);
+    let install = set_up().blocks.remove(0);
+    machine.paste(&install);
+
+    machine.run(&format!("{EDIT} /usr/local/bin/redis.sh"));
+    assert_refused(machine, &install, "FORWARDED_PORT=16380");
+    machine.paste(&format!("{EDIT} redis.sh; sudo sh redis.sh install"));
 }
