@@ -110,3 +110,21 @@ fn timer_survives_failed_commands() {
         machine.run(&format!("! systemctl is-enabled nightly.timer || {USES_ONCE}"));
     });
 }
+
+/// systemd refuses to enable a generated unit, such as Quadlet's.
+#[test(part = "recipes")]
+fn existing_unit_gets_its_lock_even_if_it_cannot_be_enabled() {
+    let site = single_node();
+    let machine = &site.machines[0];
+    package::install(&site);
+    machine.run(
+        r#"mv /lib/systemd/system/myapp.service /srv
+           mkdir -p /etc/systemd/system-generators
+           printf '#!/bin/sh\ncp /srv/myapp.service "$1"\n' >/etc/systemd/system-generators/myapp
+           chmod 755 /etc/systemd/system-generators/myapp"#,
+    );
+
+    let (_, output) = machine.try_paste(&recipe_commands(EXISTING_UNIT));
+    assert!(output.contains("generated"), "{output}");
+    wait_until(machine, RUNS_UNDER_LOCK);
+}
