@@ -100,8 +100,13 @@ fn run_with_mock(net: &Net, action: &str, redis_cli: &str) -> String {
     fs::write(&mock, format!("#!/bin/sh\n{redis_cli}\n")).unwrap();
     fs::set_permissions(&mock, fs::Permissions::from_mode(0o755)).unwrap();
     let path = format!("{}:{}", dir.path().display(), env::var("PATH").unwrap());
-    let mut command = net.command(SCRIPT);
-    command.arg(action).env("PATH", path).env("REDIS_RINGRIFT_TOKEN", "the-admin-token");
+
+    // The PID namespace ends the script's background jobs with it.
+    let mut command = net.command("unshare");
+    command
+        .args(["--pid", "--fork", SCRIPT, action])
+        .env("PATH", path)
+        .env("REDIS_RINGRIFT_TOKEN", "the-admin-token");
     command.env("RINGRIFT_NODE_ID", "a");
     String::from_utf8(command.output().unwrap().stderr).unwrap()
 }

@@ -73,7 +73,12 @@ fn program_with_a_pid_file_dies_with_its_lock() {
     a.wait_until("test -s /run/nginx.pid");
     let pid = a.run("systemctl reload nginx; cat /run/nginx.pid");
 
-    a.run("pids=$(pgrep -x ringrift-p2p --cgroup /system.slice/nginx.service); kill -STOP $pids; kill -KILL $pids");
+    a.run(
+        r#"pids=$(for pid in $(cat /sys/fs/cgroup/system.slice/nginx.service/cgroup.procs); do
+               [ /proc/$pid/exe -ef /usr/sbin/nginx ] || echo $pid
+           done)
+           kill -STOP $pids; kill -KILL $pids"#,
+    );
     a.wait_until(&format!("test ! -e /proc/{pid}"));
 }
 
@@ -84,18 +89,18 @@ fn program_that_changes_its_user_stops_with_the_documented_capability() {
     let site = single_node();
     let a = &site.machines[0];
     package::install(&site);
+    a.run("systemctl stop myapp");
+    a.install("myapp", "trap 'touch /tmp/terminated' TERM; touch /tmp/started; sleep 600 & wait");
     a.run(&add_override("myapp", "CapabilityBoundingSet=CAP_SETUID"));
 
     let spans = Markdown::read("docs/recipes.md").section(EXISTING_UNIT).code_lines();
     let setting = spans.iter().find(|span| span.contains("=CAP_")).expect("the advice");
     let recipe = recipe_commands(EXISTING_UNIT).replace("/usr/local/bin/myapp", COMMAND);
     a.paste(&recipe.replace("[Service]", &format!("[Service]\n{setting}")));
-    a.wait_until("pgrep -u nobody -x myapp");
+    a.wait_until("test -e /tmp/started");
 
-    // Unlike a stop of the unit, this leaves it to `lock` to stop the program.
-    let pid = a.run("pgrep -u nobody -x myapp");
-    a.run("systemctl stop ringrift-p2p");
-    a.wait_until(&format!("test ! -e /proc/{pid}"));
+    // systemd signals only `lock`, which must pass the signal on.
+    a.run("systemctl stop myapp; test -e /tmp/terminated");
 }
 
 #[test(part = "recipes")]
