@@ -31,6 +31,7 @@ const USE_OTHER_BUILD: &str = r#"
 install -D -t /usr/lib/redis/bin "$prefix"/bin/redis-server
 cp -a "$prefix"/lib /usr/lib/redis
 ln -sf /usr/lib/redis/bin/redis-server /usr/bin/redis-server
+ln -sf /usr/lib/redis/bin/redis-server /usr/bin/redis-check-rdb
 sed -i 's/^Type=notify/Type=exec/' /lib/systemd/system/redis-server.service
 "#;
 
