@@ -24,14 +24,14 @@ fn boot() -> (Machines, usize) {
     wait_for("a write", || {
         (machines.redis_cli(0, &["-p", "16379", "set", "kept", "1"]) == "OK").then_some(())
     });
-    wait_for_key(&machines, "kept");
+    wait_for_key(&machines, &ALL, "kept");
     let primary = wait_for("a primary", || machines.primary(&ALL));
     (machines, primary)
 }
 
 #[track_caller]
-fn wait_for_key(machines: &Machines, key: &str) {
-    for node in ALL {
+fn wait_for_key(machines: &Machines, nodes: &[usize], key: &str) {
+    for &node in nodes {
         wait_for(key, || (machines.redis_cli(node, &["exists", key]) == "1").then_some(()));
     }
 }
@@ -59,7 +59,7 @@ fn replica_of_another_server_returns_to_the_primary() {
         let info = machines.redis_cli((primary + 1) % ALL.len(), &["info", "replication"]);
         (info.contains("master_port:16379") && info.contains("link_status:up")).then_some(())
     });
-    wait_for_key(&machines, "kept");
+    wait_for_key(&machines, &ALL, "kept");
 }
 
 #[test]
@@ -79,7 +79,11 @@ fn failed_snapshot_moves_leadership() {
     let write = ["-p", "16379", "set", "later", "1"];
     wait_for("a write", || (machines.redis_cli(0, &write) == "OK").then_some(()));
     assert_ne!(machines.cluster.wait_agreed(&ALL).0, primary);
-    wait_for_key(&machines, "kept");
+
+    // The old primary is left out, because a replica that cannot save exits at the next write.
+    let others: Vec<usize> = ALL.into_iter().filter(|&node| node != primary).collect();
+    wait_for_key(&machines, &others, "kept");
+    wait_for_key(&machines, &others, "later");
 }
 
 #[test]
