@@ -78,12 +78,17 @@ part_arm64() {
 # The longer recipes and their administration under systemd, a Ray cluster, and replacing every machine.
 part_recipes() {
   need system_packages converted_releases docker_engine python_venv
-  # Debian does not package Ray.
+  run_tests cargo test --test slow recipes:: -- --ignored \
+    --skip '[systemd]' --skip '[old-releases]' --skip '[docker]' --skip redis_reboots \
+    --skip failed_commands --skip recipes::ray::
+
+  # These boot machines again and again. That load comes too late for the harness to hold other tests back.
+  run_tests cargo test --test slow failed_commands -- --ignored
+
+  # Debian does not package Ray, whose start times out on busy CPUs.
   run python3 -m venv target/ray
   run target/ray/bin/pip install --quiet ray
-  run_tests env PATH="$PWD/target/ray/bin:$PATH" \
-    cargo test --test slow recipes:: -- --ignored \
-    --skip '[systemd]' --skip '[old-releases]' --skip '[docker]' --skip redis_reboots
+  run_tests env PATH="$PWD/target/ray/bin:$PATH" cargo test --test slow recipes::ray:: -- --ignored
 }
 
 # A coordinator in a container, with a real Docker engine on each machine.
