@@ -27,8 +27,11 @@ if os.path.exists(arguments.state):
 
 def become(leader, term):
     state.update(role="leader" if leader == name else "follower", leader_id=leader, leader_term=term)
-    with open(arguments.state, "w") as file:
+    # The recipe kills this process, which must not leave a truncated file behind.
+    temporary = f"{arguments.state}.{threading.get_ident()}"
+    with open(temporary, "w") as file:
         json.dump(state, file)
+    os.replace(temporary, arguments.state)
 
 
 def beat():
