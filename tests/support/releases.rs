@@ -8,7 +8,7 @@ use crate::harness::skip_for_lack_of;
 use crate::target::Target;
 
 /// The release that the gate upgrades from. Tests with older ones belong to `.ci/run old-releases`.
-pub const PREVIOUS_RELEASE: &str = "1.3.4";
+pub const PREVIOUS_RELEASE: &str = "1.3.5";
 
 /// Returns the binary of an earlier release, by its name in `tests/releases`. Skips the test if it
 /// has not been built.

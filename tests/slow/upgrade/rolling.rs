@@ -260,6 +260,11 @@ fn encrypted_cluster_upgrades_from_1_3_3_and_rolls_back() {
     upgrade_and_roll_back("1.3.3", true);
 }
 
+#[test(part = "old-releases")]
+fn encrypted_cluster_upgrades_from_1_3_4_and_rolls_back() {
+    upgrade_and_roll_back("1.3.4", true);
+}
+
 /// The documented procedure: install the new binary on each machine in turn, without waiting.
 #[test(part = "old-releases")]
 fn full_restart_from_31724bf_continues_in_higher_term() {
