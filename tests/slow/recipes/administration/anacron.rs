@@ -113,6 +113,24 @@ fn waiting_machine_shuts_down_and_interrupted_job_moves() {
     site.machines[1].wait_until("test -s /tmp/runs");
 }
 
+/// A container cannot provoke an OOM kill, so the job prints the policy of its scope.
+#[test(part = "recipes")]
+fn scope_survives_an_oom_kill_where_systemd_allows_that() {
+    let job = r#"systemctl show -P OOMPolicy "$(sed -n 's#^0::.*/##p' /proc/self/cgroup)""#;
+    let site = apply(&recipe_commands("Anacron and run-parts"), job);
+    let a = &site.machines[0];
+    assert_eq!(a.run("/etc/cron.daily/nightly"), "continue");
+
+    // Before version 253, systemd may reject the setting. Anacron would mail any message.
+    a.install(
+        "systemd-run",
+        r#"case $* in *OOMPolicy=*) echo Unknown assignment >&2; exit 1 ;; esac
+           exec /usr/bin/systemd-run "$@""#,
+    );
+    a.install("nightly", "echo ran");
+    assert_eq!(a.run("sed 's/ nightly -- / second -- /' /etc/cron.daily/nightly | sh"), "ran");
+}
+
 #[test(part = "recipes")]
 fn job_keeps_its_environment() {
     let site = apply(&recipe_commands("Anacron and run-parts"), "echo $HOME $OWN $(nice); exit 3");
