@@ -176,6 +176,24 @@ fn redis_converts_from_1_3_4() {
     redis_converts_from("1.3.4");
 }
 
+#[test(part = "recipes")]
+fn install_detaches_a_replica_only_if_no_primary_responds() {
+    const REPLICAOF_CALLS: &str = "redis-cli info commandstats | grep cmdstat_replicaof";
+    let mut administrator = apply(cluster(), &Markdown::read(PAGE));
+    let install = set_up_blocks(&Markdown::read(PAGE)).remove(0);
+    let primary = administrator.expect_one_copy("the recipe");
+    let replica = &administrator.site.machines[(primary + 1) % 3];
+
+    let calls = replica.run(REPLICAOF_CALLS);
+    replica.paste(&install);
+    assert_eq!(replica.run(REPLICAOF_CALLS), calls);
+
+    // The next cluster that this machine joins would otherwise erase its data.
+    replica.run("systemctl stop ringrift-p2p; redis-cli info replication | grep master_port:16379");
+    replica.paste(&install);
+    replica.run("redis-cli info replication | grep master_port:0");
+}
+
 /// Returns the page's commands that save a snapshot, and that restore it.
 pub(super) fn backup_commands() -> (String, String) {
     let section = Markdown::read(PAGE).section("Back up and restore Redis");
