@@ -146,7 +146,7 @@ fn install_refuses_a_server_that_it_cannot_manage() {
 }
 
 #[test(part = "recipes")]
-fn install_needs_masterauth_and_reads_the_password_as_systemd_does() {
+fn script_needs_masterauth_and_reads_the_password_as_systemd_does() {
     let site = single_node();
     let machine = &site.machines[0];
     start_redis(&site);
@@ -169,6 +169,14 @@ fn install_needs_masterauth_and_reads_the_password_as_systemd_does() {
         machine.paste(&set_up().blocks.concat());
         wait_until(machine, r"REDISCLI_AUTH='a$b c\d' redis-cli -e -p 16379 set new 1");
     }
+
+    // Without the password, `force` would never see the primary. Only root can read the file.
+    machine.run("chmod 600 /etc/default/ringrift-p2p");
+    assert_refused(machine, "timeout 20 redis.sh force", "Run this with sudo");
+    machine.paste("sudo timeout 20 redis.sh force");
+    save_password("REDISCLI_AUTH=outdated");
+    assert_refused(machine, "sudo timeout 20 redis.sh force", "set REDISCLI_AUTH");
+    machine.paste(r"sudo env REDISCLI_AUTH='a$b c\d' timeout 20 redis.sh force");
 }
 
 #[test(part = "recipes")]
