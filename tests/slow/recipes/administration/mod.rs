@@ -15,6 +15,7 @@ mod orchestrator;
 mod package;
 mod pasting;
 mod redis;
+mod redis_recovery;
 mod routine;
 mod units;
 
