@@ -82,6 +82,34 @@ fn program_with_a_pid_file_dies_with_its_lock() {
     a.wait_until(&format!("test ! -e /proc/{pid}"));
 }
 
+/// Returns the setting that starts with `prefix` in the notes on "Existing systemd unit".
+fn advised_setting(prefix: &str) -> String {
+    let spans = Markdown::read("docs/recipes.md").section(EXISTING_UNIT).code_lines();
+    let setting = spans.into_iter().find(|span| span.starts_with(prefix));
+    setting.unwrap_or_else(|| panic!("the recipe has no advice on {prefix}"))
+}
+
+/// The program refuses to start while its PID file exists. Its user cannot delete that file, as
+/// when it writes the file before it drops its privileges.
+#[test(part = "recipes")]
+fn program_restarts_after_a_kill_with_the_documented_cleanup() {
+    let site = single_node();
+    let a = &site.machines[0];
+    package::install(&site);
+    a.run("systemctl stop myapp; install -d -m 1777 /run/myapp");
+    a.install("myapp", "set -eC; echo $$ >/run/myapp/pid; exec sleep 600");
+    a.run(&add_override("myapp", "User=nobody\nPIDFile=/run/myapp/pid"));
+
+    let setting = advised_setting("ExecStopPost=");
+    let recipe = recipe_commands(EXISTING_UNIT);
+    a.paste(&recipe.replace("[Service]", &format!("[Service]\n{setting} /run/myapp/pid")));
+    a.wait_until("test -s /run/myapp/pid");
+
+    let pid = a.run("chown root /run/myapp/pid; cat /run/myapp/pid");
+    a.run(&format!("kill -KILL {pid}"));
+    a.wait_until(&format!("pid=$(cat /run/myapp/pid); [ $pid != {pid} ]; kill -0 $pid"));
+}
+
 /// Like memcached, this program starts as root with few capabilities, and then changes its user.
 #[test(part = "recipes")]
 fn program_that_changes_its_user_stops_with_the_documented_capability() {
@@ -93,8 +121,7 @@ fn program_that_changes_its_user_stops_with_the_documented_capability() {
     a.install("myapp", "trap 'touch /tmp/terminated' TERM; touch /tmp/started; sleep 600 & wait");
     a.run(&add_override("myapp", "CapabilityBoundingSet=CAP_SETUID"));
 
-    let spans = Markdown::read("docs/recipes.md").section(EXISTING_UNIT).code_lines();
-    let setting = spans.iter().find(|span| span.contains("=CAP_")).expect("the advice");
+    let setting = advised_setting("CapabilityBoundingSet=CAP_");
     let recipe = recipe_commands(EXISTING_UNIT).replace("/usr/local/bin/myapp", COMMAND);
     a.paste(&recipe.replace("[Service]", &format!("[Service]\n{setting}")));
     a.wait_until("test -e /tmp/started");
