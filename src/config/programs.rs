@@ -9,7 +9,7 @@ use std::{fs, io};
 use super::{Config, Env, Probe, yaml};
 
 /// Where the C library searches if PATH is unset.
-const DEFAULT_PATH: &str = "/usr/local/bin:/bin:/usr/bin";
+pub const DEFAULT_PATH: &str = "/usr/local/bin:/bin:/usr/bin";
 
 /// Returns the reason why `program` cannot be executed, or `None` if it appears to be executable.
 #[must_use]

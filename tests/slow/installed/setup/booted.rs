@@ -95,7 +95,12 @@ fn purge_stops_the_address_helper_and_can_be_repeated() {
     assert!(!a.run(SETUP).contains("ringrift-address"), "the administrator's helper is kept");
     a.run("systemctl enable --now ringrift-address@10.99.0.100; systemctl start other");
     a.assert_fails("ringrift-p2p setup --remove --purge", "run the same command to continue");
-    a.run("systemctl stop other; ringrift-p2p setup --remove --purge");
+    a.run("systemctl stop other; mv /usr/sbin/userdel /root");
+    a.assert_fails("ringrift-p2p setup --remove --purge", "cannot run userdel");
+
+    // A plain `su` keeps the user's PATH.
+    a.run("mv /root/userdel /usr/sbin");
+    a.run("PATH=/usr/local/bin:/usr/bin:/bin ringrift-p2p setup --remove --purge");
     let leftovers = a.run(
         "find /etc /usr/bin /usr/local /var/lib -name '*ringrift*'
          ! grep ringrift /etc/passwd /etc/group",
