@@ -245,3 +245,48 @@ fn check_accepts_labels_that_only_systemd_can_parse() {
         assert!(output.contains("labels were not checked"), "{variables} {options}: {output}");
     }
 }
+
+/// The part `debian-13` repeats this with a newer systemd.
+#[test(part = "systemd")]
+fn check_warns_of_the_variables_that_systemd_ignores() {
+    const VARIABLES: &str = "\u{feff}TEST_MARKED=secret
+TEST_QUOTED='secret
+export TEST_INSIDE=secret'
+TEST_CONTINUED=secret\\
+export TEST_JOINED=secret
+export TEST_EXPORTED=secret
+export PATH=$PATH:/opt/bin";
+    let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
+    let a = Machine::boot("a", &nets[0], binaries.path());
+    a.run(&format!("{SETUP} --new-cluster"));
+    a.run(&format!("cat >/etc/default/ringrift-p2p <<'END'\n{VARIABLES}\nEND"));
+
+    let received = a.run(
+        "systemctl restart ringrift-p2p
+         grep -zo '^TEST_[A-Z]*' /proc/$(systemctl show -P MainPID ringrift-p2p)/environ | sort -z | xargs -0",
+    );
+    assert_eq!(received, "TEST_CONTINUED TEST_QUOTED");
+
+    let assert_warns = |output: &str| {
+        let warnings = output.split("systemd ignores ").skip(1);
+        let names: Vec<_> = warnings.filter_map(|text| text.split_whitespace().next()).collect();
+        assert_eq!(names, ["TEST_MARKED", "TEST_EXPORTED", "PATH"], "{output}");
+        assert!(!output.contains("secret") && output.contains("expand"), "{output}");
+    };
+    assert_warns(&a.run("ringrift-p2p check"));
+
+    // The ignored PATH is the reason why this hook is not found.
+    a.run(&format!(
+        "install -D /bin/sh /opt/bin/hook
+         {{ cat {CONFIG}; echo 'hooks: {{on_gain: [hook]}}'; }} >/tmp/new.yaml"
+    ));
+    assert_warns(&a.run("ringrift-p2p check -c /tmp/new.yaml && exit 1; [ $? = 64 ]"));
+
+    // A unit that does not name the file may source it instead.
+    a.run(
+        "mkdir /etc/systemd/system/ringrift-p2p.service.d
+         printf '[Service]\\nEnvironmentFile=\\n' >/etc/systemd/system/ringrift-p2p.service.d/own.conf
+         systemctl daemon-reload",
+    );
+    assert!(!a.run("ringrift-p2p check").contains("systemd ignores"));
+}
