@@ -36,7 +36,12 @@ impl Drop for Permit {
 pub fn admit() -> Permit {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let _next = NEXT.lock().unwrap_or_else(PoisonError::into_inner);
-    while RUNNING.load(Ordering::Relaxed) >= cores && is_saturated() {}
+    while RUNNING.load(Ordering::Relaxed) >= cores {
+        // The measurement sleeps, so this loop does not spin.
+        if !is_saturated() {
+            break;
+        }
+    }
     RUNNING.fetch_add(1, Ordering::Relaxed);
     Permit(())
 }
