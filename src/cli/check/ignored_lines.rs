@@ -66,7 +66,8 @@ impl<'a> IgnoredLine<'a> {
         format!(
             "systemd ignores {name} in line {number} of {PATH}, because the line starts with \
              {prefix}. To set the variable, replace the line with `{name}=` and the complete, \
-             literal value: systemd does not expand variables or commands"
+             literal value, because systemd does not expand variables or commands. Then restart \
+             the node"
         )
     }
 }
