@@ -81,6 +81,7 @@ fn datagrams_of_later_releases_round_trip() {
         ("1.3.3", 56),
         ("1.3.4", 56),
         ("1.3.5", 56),
+        ("1.3.6", 56),
     ];
     for (release, count) in releases {
         let recorded = datagrams_in(&super::fixture(release, "datagrams.txt"));
