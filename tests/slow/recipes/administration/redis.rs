@@ -9,6 +9,7 @@ use crate::recipes::site::Site;
 use support::documents::Markdown;
 use support::harness::needs;
 use support::process::run_checked;
+use support::{WAIT_TIMEOUT, poll_until};
 
 pub(super) const PAGE: &str = "docs/redis.md";
 
@@ -60,16 +61,32 @@ impl Work for ConfirmedWrites {
     fn check_data(&mut self, site: &Site) {
         self.batches += 1;
         let batch = self.batches;
-        site.machines[0].wait_until(&format!(
+        let write = format!(
             "{{ echo sadd confirmed $(seq -f {batch}-%g {BATCH_SIZE}); echo wait 2 1000; }} |
                  timeout 5 redis-cli -p 16379 | paste -s | grep -xE '[0-9]+\\s2'"
-        ));
+        );
+        let confirmed =
+            poll_until(WAIT_TIMEOUT, || site.machines[0].try_run(&write).0.then_some(()));
+        assert!(confirmed.is_some(), "WAIT does not confirm a write\n{}", describe_servers(site));
 
         for machine in &site.machines {
             let count = machine.run("redis-cli scard confirmed");
             assert_eq!(count, (batch * BATCH_SIZE).to_string(), "{} lost writes", machine.name);
         }
     }
+}
+
+fn describe_servers(site: &Site) -> String {
+    const REPORT: &str = "
+set +e
+echo \"== $(hostname)\"
+ringrift-p2p status
+timeout 5 redis-cli info replication persistence
+timeout 5 redis-cli fcall_ro ringrift 0
+tail -n 20 /var/log/redis/redis-server.log
+journalctl --no-pager -n 40 -o short-precise
+";
+    site.machines.iter().map(|machine| machine.try_run(REPORT).1).collect()
 }
 
 /// Starts Redis as its package does.
