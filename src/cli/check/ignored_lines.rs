@@ -63,11 +63,14 @@ impl<'a> IgnoredLine<'a> {
             Prefix::ByteOrderMark => "an invisible byte order mark",
             Prefix::Both => "an invisible byte order mark and `export`",
         };
+
+        // Once the node has the admin token, it rejects renewals and releases from a `lock` that
+        // started without it, whereas a node without a token accepts a `lock` that has one.
         format!(
             "systemd ignores {name} in line {number} of {PATH}, because the line starts with \
              {prefix}. To set the variable, replace the line with `{name}=` and the complete, \
              literal value, because systemd does not expand variables or commands. Then restart \
-             the node"
+             the services that read this file: any that run `lock` first, and the node last"
         )
     }
 }

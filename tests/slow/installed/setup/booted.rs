@@ -272,6 +272,7 @@ export PATH=$PATH:/opt/bin";
         let names: Vec<_> = warnings.filter_map(|text| text.split_whitespace().next()).collect();
         assert_eq!(names, ["TEST_MARKED", "TEST_EXPORTED", "PATH"], "{output}");
         assert!(!output.contains("secret") && output.contains("expand"), "{output}");
+        assert!(output.contains("`lock` first, and the node last"), "{output}");
     };
     assert_warns(&a.run("ringrift-p2p check"));
 
