@@ -110,7 +110,7 @@ part_redis_8() {
   local PATH=$PATH
   conda_install redis-server 'redis-server=8'
   run_tests cargo test --test slow recipes::redis
-  # These clusters get busy only after the harness has admitted them all, and health checks would then time out.
+  # One test per core, or health checks time out: the load comes too late for the harness to hold other tests back.
   run_tests cargo test --test slow administration::redis -- --ignored --test-threads "$(nproc)"
   run_tests cargo test --test slow pasting::redis -- --ignored --skip set_up_
   run_tests cargo test --test slow confirmed_writes_survive_many_reboots -- --ignored
