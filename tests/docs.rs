@@ -209,18 +209,17 @@ fn documented_metrics_exist() {
         ["ringrift_p2p", "ringrift_p2p_", "ringrift_wire", "ringrift_proto", "ringrift_client"];
     // So do the playbook's variables.
     let playbook = text("examples/playbook.yml");
-    let legacy_names = text("src/compat/names.rs");
     let mut count = 0;
     for document in documents() {
+        // The changelog names the metrics that have been removed.
+        if document == "CHANGELOG.md" {
+            continue;
+        }
+
         let text = text(&document);
         let words = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
         for metric in words.filter(|word| word.starts_with("ringrift_") && !other.contains(word)) {
             if document == "docs/automation.md" && playbook.contains(metric) {
-                continue;
-            }
-            if document == "docs/reference/compatibility.md"
-                && legacy_names.contains(&format!("\"{metric}\""))
-            {
                 continue;
             }
             assert!(known.contains(metric), "{document} names {metric}, which does not exist");
