@@ -112,7 +112,7 @@ fn membership_guide_tracks_the_workers() {
 }
 
 #[test(part = "systemd")]
-fn exec_drop_in_keeps_the_legacy_process_name() {
+fn exec_drop_in_keeps_the_orchestrators_process_name() {
     needs(&["pkill"]);
     let [drop_in] = all_blocks("docs/hooks.md", "ini");
     let site = Site::boot();

@@ -109,7 +109,7 @@ fn install_changes_only_its_own_units() {
     let pid = property("MainPID");
     let edit = format!("{UNITS}/ringrift-lock@app.service.d/override.conf");
     a.run(&format!("printf '[Service]\\nNice=7\\n' >{edit}"));
-    // Releases before 1.3.1 wrote no [Unit] section.
+    // A drop-in that lacks the [Unit] section gains it without a restart.
     a.run(&format!("sed -i '/^.Unit/d; /^After=/d' {UNITS}/ringrift-lock@app.*/00-install.conf"));
     assert!(a.run(&install("app")).contains("keeps running; from now on"));
     assert!(property("After").contains("remote-fs.target"));

@@ -42,7 +42,7 @@ fn scheduler_nodes(cluster: &Cluster) -> Vec<usize> {
 #[test]
 fn single_celery_scheduler_fails_over() {
     needs(&["celery", "curl", "jq", "redis-server"]);
-    let mut deployment = Deployment::start(Cluster::supervised_command, &[]);
+    let mut deployment = Deployment::start(&[]);
     std::fs::write(deployment.cluster.dir.path().join("tasks.py"), TASKS).unwrap();
     let assert_schedules_jobs = |deployment: &Deployment, leader: usize| {
         let queued_jobs = || {

@@ -9,7 +9,6 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -18,9 +17,7 @@ use std::{env, fs, thread};
 use support::cluster::{Cluster, Timing};
 use support::harness::needs;
 use support::network::Network;
-use support::node::Node;
 use support::process::Process;
-use support::releases::{current_binary, released_binary};
 use support::watch::stale;
 use support::{NAMES, wait_for};
 
@@ -131,8 +128,6 @@ impl Client {
 /// Three machines, each with a voter, a Redis server and writing clients.
 pub(super) struct Deployment {
     pub(super) cluster: Cluster,
-    /// Builds the command that starts a node.
-    command: fn(&Cluster, usize) -> Command,
     servers: Vec<Process>,
     network: Network,
     acked_writes: Arc<Mutex<Vec<AckedWrite>>>,
@@ -186,20 +181,17 @@ fn start_server(cluster: &Cluster, node: usize, extra_options: &[&str]) -> Proce
 impl Deployment {
     /// Starts all machines. `last_node_options` holds extra options for the first run of the last
     /// machine's Redis.
-    pub(super) fn start(
-        command: fn(&Cluster, usize) -> Command,
-        last_node_options: &[&str],
-    ) -> Self {
+    pub(super) fn start(last_node_options: &[&str]) -> Self {
         let network = Network::slow(ALL.len(), DELAY);
         let mut cluster = configured_cluster(&network);
         let servers = ALL.map(|node| {
             start_server(&cluster, node, if node == 2 { last_node_options } else { &[] })
         });
         for node in ALL {
-            cluster.start_with(node, command(&cluster, node));
+            cluster.start_with(node, cluster.supervised_command(node));
         }
         let (servers, acked_writes, lost) = (servers.into(), Arc::default(), BTreeSet::new());
-        Self { cluster, command, servers, network, acked_writes, lost }
+        Self { cluster, servers, network, acked_writes, lost }
     }
 
     /// Runs `redis-cli` on a machine and returns its output.
@@ -285,7 +277,7 @@ impl Deployment {
     pub(super) fn undo_fault(&mut self, fault: Fault, node: usize) {
         match fault {
             Fault::StepDown | Fault::RedisRestart => {}
-            Fault::Kill => self.cluster.start_with(node, (self.command)(&self.cluster, node)),
+            Fault::Kill => self.cluster.start_with(node, self.cluster.supervised_command(node)),
             Fault::Freeze => self.signal_all(node, Signal::CONT),
             Fault::Partition => self.network.link(node, "up"),
         }
@@ -300,7 +292,7 @@ impl Deployment {
                 let last_run_log = log.rsplit("started node=").next().unwrap_or_default();
                 assert!(last_run_log.contains("did not stop its leader work in time"), "{log}");
                 self.cluster.wait_exit(node);
-                self.cluster.start_with(node, (self.command)(&self.cluster, node));
+                self.cluster.start_with(node, self.cluster.supervised_command(node));
             }
         }
     }
@@ -348,23 +340,8 @@ fn write_until_stopped(
 
 #[test]
 fn redis_fails_over_with_its_data() {
-    survive_faults(Cluster::supervised_command);
-}
-
-#[test(part = "old-releases")]
-fn redis_fails_over_beside_0_8_0() {
-    survive_faults(|cluster, node| {
-        let binary = if node == 1 { released_binary("0.8.0") } else { current_binary() };
-        let mut command = Node::named(NAMES[node]).command(cluster.net(node).command(binary));
-        command.current_dir(cluster.dir.path());
-        command
-    });
-}
-
-/// Starts each node with `command`, and checks the writes across every kind of fault.
-fn survive_faults(command: fn(&Cluster, usize) -> Command) {
     needs(&["curl", "jq", "redis-server"]);
-    let mut deployment = Deployment::start(command, &[]);
+    let mut deployment = Deployment::start(&[]);
     let watch = deployment.cluster.watch();
     let (stop, next_sequence) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let start_writer = |&node: &usize| {
@@ -399,7 +376,7 @@ fn survive_faults(command: fn(&Cluster, usize) -> Command) {
 #[test]
 fn unsynced_replica_is_unhealthy() {
     needs(&["curl", "jq", "redis-server"]);
-    let mut deployment = Deployment::start(Cluster::supervised_command, &["--masterauth", "wrong"]);
+    let mut deployment = Deployment::start(&["--masterauth", "wrong"]);
     // The leader's data is complete by definition, and any voter may win the first election.
     if deployment.cluster.wait_agreed(&ALL).0 == 2 {
         deployment.cluster.transfer_to(0);

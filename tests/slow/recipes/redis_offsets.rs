@@ -5,10 +5,10 @@
 
 use core::time::Duration;
 use rustix::process::Signal;
+use std::fs;
 
-use super::redis::{ALL, install_script};
+use super::redis::{ALL, SCRIPT, install_script};
 use super::redis_machines::{Machines, Manager, Shutdown};
-use support::releases::released_binary;
 use support::{poll_until, wait_for};
 
 /// How often a test repeats its preparation if the primary writes a stamp at the wrong moment.
@@ -119,16 +119,24 @@ fn different_data_sets_are_not_erased_without_a_decision() {
     }
 }
 
-/// While the script is being reinstalled, the replicas must still be able to tell which is ahead.
-/// Otherwise they would wait for the lost primary.
-#[test(part = "old-releases")]
-fn replicas_with_different_scripts_resume_with_the_newer_copy() {
-    let old_script = released_binary("1.2.0-redis.sh");
-    for is_old_ahead in [true, false] {
+/// The replicas must be able to tell which is ahead, even if one's copy of the script reports no
+/// replication ID. Otherwise they would wait for the lost primary.
+#[test(part = "recipes")]
+fn replicas_resume_with_the_newer_copy_without_a_replication_id() {
+    const FIELD: &str = r#""history":"%s""#;
+    let script = fs::read_to_string(SCRIPT).unwrap();
+    assert!(script.contains(FIELD));
+
+    for is_edited_ahead in [true, false] {
         let mut machines = Machines::new(Manager::Recipe);
+        let edited = machines.cluster.dir.path().join("edited.sh");
+        // Copying sets the mode.
+        fs::copy(SCRIPT, &edited).unwrap();
+        fs::write(&edited, script.replace(FIELD, r#""ignored":"%s""#)).unwrap();
+
         boot(&mut machines);
         let [primary, near, far] = leave_a_replica_behind(&machines, |_| {});
-        install_script(&machines.cluster, if is_old_ahead { near } else { far }, &old_script);
+        install_script(&machines.cluster, if is_edited_ahead { near } else { far }, &edited);
         machines.shut_down(&[primary], Shutdown::PowerCut);
         machines.plug_in(far);
 

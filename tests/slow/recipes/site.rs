@@ -1,7 +1,6 @@
 //! Machines that boot systemd, can be rebooted, and share a LAN.
 
 use std::fs;
-use std::path::Path;
 use tempfile::TempDir;
 
 use support::bridge::{Bridge, bridged_hosts};
@@ -24,18 +23,10 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn boot(count: u8) -> Self {
-        Self::boot_with(count, &[])
-    }
-
-    /// Like [`Site::boot`], with further binaries in `/tmp/dist` under the given names.
-    pub(super) fn boot_with(count: u8, binaries: &[(&str, &Path)]) -> Self {
         needs_root();
         needs(&["curl", "jq", "nsenter", "pkill", "python3", "sudo", "systemd-analyze", "unshare"]);
         let binary = tempfile::tempdir().unwrap();
         fs::copy(env!("CARGO_BIN_EXE_ringrift-p2p"), binary.path().join("ringrift-p2p")).unwrap();
-        for (name, path) in binaries {
-            fs::copy(path, binary.path().join(name)).unwrap();
-        }
 
         let (bridge, nets) = bridged_hosts(count);
         let mut machines = Vec::new();

@@ -70,8 +70,8 @@ fn coordinator_in_a_container_survives_administration() {
     administrator.run("systemctl restart docker");
     administrator.attempt("docker start coordinator");
 
-    // Only the recipe's drop-in stops the container after this crash. The first machine has it where
-    // 1.3.3 put it.
+    // Only the recipe's drop-in stops the container after this crash. The first machine has a copy
+    // in `/etc`, which the recipe must move out of the reach of `systemctl revert`.
     let first = &administrator.site.machines[0];
     first.run("mv {/usr/local/lib,/etc}/systemd/system/ringrift-p2p.service.d/docker.conf");
     first.paste(&recipe_commands(RECIPE));

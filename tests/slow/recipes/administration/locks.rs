@@ -3,17 +3,15 @@
 use super::copies::Copies;
 use super::package::{self, MYAPP};
 use super::routine::{Administrator, Placement, add_override};
-use super::{
-    cluster, commands, old_cluster, old_recipe_commands, recipe_commands, single_node, upgrade,
-};
-use crate::recipes::site::Site;
+use super::{cluster, commands, recipe_commands, single_node};
 use support::documents::Markdown;
 use support::harness::needs;
 
 pub(super) const EXISTING_UNIT: &str = "Existing systemd unit";
 const LOCK_UNIT: &str = "ringrift-lock@myapp";
 
-fn apply(site: Site, recipe: &str) -> Administrator<Copies> {
+fn apply(recipe: &str) -> Administrator<Copies> {
+    let site = cluster();
     package::install(&site);
     site.paste_everywhere(recipe);
     let copies = Copies::of_myapp(&site);
@@ -32,32 +30,11 @@ fn with_default_ttl(recipe: &str) -> String {
 
 #[test(part = "recipes")]
 fn existing_unit_survives_administration() {
-    let mut administrator = apply(cluster(), &recipe_commands(EXISTING_UNIT));
+    let mut administrator = apply(&recipe_commands(EXISTING_UNIT));
     administrator.run_routine(&MYAPP);
 
     let removal = administrator.site.machines[0].run("ringrift-p2p setup --remove");
     assert!(removal.contains("myapp.service.d/zz-lock.conf"), "{removal}");
-}
-
-fn existing_unit_converts_from(release: &str) {
-    let mut administrator =
-        apply(old_cluster(release), &old_recipe_commands(release, EXISTING_UNIT));
-    upgrade(&administrator.site);
-    administrator.hand_over();
-
-    administrator.convert(&recipe_commands(EXISTING_UNIT));
-    administrator.reboot();
-    administrator.override_and_revert(&MYAPP);
-}
-
-#[test(part = "recipes")]
-fn existing_unit_converts_from_1_3_3() {
-    existing_unit_converts_from("1.3.3");
-}
-
-#[test(part = "recipes")]
-fn existing_unit_converts_from_1_3_4() {
-    existing_unit_converts_from("1.3.4");
 }
 
 /// With `PIDFile=`, systemd would take the program for the main process, and not notice that `lock` has died.
@@ -132,7 +109,7 @@ fn program_that_changes_its_user_stops_with_the_documented_capability() {
 
 #[test(part = "recipes")]
 fn service_survives_administration() {
-    let mut administrator = apply(cluster(), &with_default_ttl(&recipe_commands("Service")));
+    let mut administrator = apply(&with_default_ttl(&recipe_commands("Service")));
     administrator.run_routine(&MYAPP);
     administrator.restart(LOCK_UNIT);
 }
@@ -140,7 +117,7 @@ fn service_survives_administration() {
 #[test(part = "recipes")]
 fn service_survives_administration_of_its_lock_unit() {
     let recipes = Markdown::read("docs/recipes.md");
-    let mut administrator = apply(cluster(), &with_default_ttl(&recipe_commands("Service")));
+    let mut administrator = apply(&with_default_ttl(&recipe_commands("Service")));
     administrator.start_during_faults(LOCK_UNIT);
 
     administrator.run(&add_override(LOCK_UNIT, "Environment=DEBUG=1"));
@@ -151,15 +128,4 @@ fn service_survives_administration_of_its_lock_unit() {
     administrator.site.run_everywhere(&format!("systemctl revert {LOCK_UNIT}"));
     administrator.run(&format!("systemctl disable --now {LOCK_UNIT}\n{install}"));
     administrator.fail_over();
-}
-
-#[test(part = "recipes")]
-fn service_converts_from_1_3_3() {
-    let old_recipe = with_default_ttl(&old_recipe_commands("1.3.3", "Service"));
-    let mut administrator =
-        apply(old_cluster("1.3.3"), &format!("sudo systemctl disable --now myapp\n{old_recipe}"));
-    upgrade(&administrator.site);
-
-    administrator.convert(&Markdown::read("docs/recipes.md").block_with("sh", "systemctl mask"));
-    administrator.override_and_revert(&MYAPP);
 }

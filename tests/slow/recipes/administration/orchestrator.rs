@@ -1,8 +1,8 @@
 //! `docs/migration.md`, with a mock of `p2p_orchestrator.py`.
 
+use super::commands;
 use super::copies::{Copies, process_file};
 use super::routine::{Administrator, Placement, Program};
-use super::{commands, old_file, old_page};
 use crate::recipes::site::Site;
 use support::bridge::SUBNET_PREFIX;
 use support::documents::{Markdown, text};
@@ -42,28 +42,14 @@ fn start_orchestrator(site: &Site, config: &str) {
     );
 }
 
-/// Installs the examples of the package of an earlier release, or else of this one.
-pub(super) fn install_examples(site: &Site, release: Option<&str>) {
-    for name in ["python-leader.sh", "python-leader.conf"] {
-        let content = match release {
-            Some(release) => old_file(release, name),
-            None => text(&format!("examples/{name}")),
-        };
-        write_everywhere(site, &format!("{EXAMPLES}/{name}"), &content);
-    }
-}
-
 /// Does what the page asks for before it installs the leader service.
 pub(super) fn prepare_to_keep(site: &Site, config: &str) {
     start_orchestrator(site, config);
 
     // These files stand in for the package, which only the part `package` builds.
-    install_examples(site, None);
-    write_everywhere(
-        site,
-        &format!("{EXAMPLES}/run-as-root.conf"),
-        &text("examples/run-as-root.conf"),
-    );
+    for name in ["python-leader.sh", "python-leader.conf", "run-as-root.conf"] {
+        write_everywhere(site, &format!("{EXAMPLES}/{name}"), &text(&format!("examples/{name}")));
+    }
     write_everywhere(
         site,
         "/lib/systemd/system/ringrift-p2p.service",
@@ -73,23 +59,18 @@ pub(super) fn prepare_to_keep(site: &Site, config: &str) {
 }
 
 /// Returns the blocks that install the node and the leader service.
-pub(super) fn keep_blocks(page: &Markdown) -> Vec<String> {
-    let mut blocks = page.section(KEEP).replace("sudo apt-get", ": ").blocks("sh");
+pub(super) fn keep_blocks() -> Vec<String> {
+    let mut blocks = Markdown::read(PAGE).section(KEEP).replace("sudo apt-get", ": ").blocks("sh");
     blocks.retain(|block| !block.starts_with("grep"));
     blocks
 }
 
-/// Follows the page of an earlier release, or else of this one.
-fn keep_orchestrator(release: Option<&str>) -> Administrator<Copies> {
-    let page = match release {
-        Some(release) => old_page(release, "migration.md"),
-        None => Markdown::read(PAGE),
-    };
+fn keep_orchestrator() -> Administrator<Copies> {
     let site = Site::boot(3);
-    prepare_to_keep(&site, &(page.section(KEEP).block("yaml") + "election.failback: false\n"));
-    install_examples(&site, release);
+    let config = Markdown::read(PAGE).section(KEEP).block("yaml");
+    prepare_to_keep(&site, &(config + "election.failback: false\n"));
 
-    site.paste_everywhere(&keep_blocks(&page).concat());
+    site.paste_everywhere(&keep_blocks().concat());
     let copies = Copies::watch(&site, is_coordinator);
     Administrator::new(site, copies, Placement::Leader)
 }
@@ -101,16 +82,9 @@ fn expect_orchestrators(site: &Site) {
     }
 }
 
-fn revert_and_crash(administrator: &mut Administrator<Copies>) {
-    administrator.run(&format!("systemctl revert {LEADER_UNIT} ringrift-p2p"));
-    administrator.crash_node_and_start(LEADER_UNIT);
-    expect_orchestrators(&administrator.site);
-    administrator.hand_over();
-}
-
 #[test(part = "recipes")]
 fn kept_orchestrator_survives_administration() {
-    let mut administrator = keep_orchestrator(None);
+    let mut administrator = keep_orchestrator();
     administrator.run_routine(&Program { unit: LEADER_UNIT, command: COMMAND, reinstall: "true" });
     expect_orchestrators(&administrator.site);
 
@@ -118,26 +92,11 @@ fn kept_orchestrator_survives_administration() {
         administrator.run(&format!("systemctl reset-failed; systemctl restart {unit}"));
         expect_orchestrators(&administrator.site);
     }
-    revert_and_crash(&mut administrator);
-}
 
-fn kept_orchestrator_converts_from(release: &str) {
-    let mut administrator = keep_orchestrator(Some(release));
-    install_examples(&administrator.site, None);
+    administrator.run(&format!("systemctl revert {LEADER_UNIT} ringrift-p2p"));
+    administrator.crash_node_and_start(LEADER_UNIT);
+    expect_orchestrators(&administrator.site);
     administrator.hand_over();
-
-    administrator.convert(&Markdown::read(PAGE).block_with("sh", "python-leader.conf"));
-    revert_and_crash(&mut administrator);
-}
-
-#[test(part = "recipes")]
-fn kept_orchestrator_converts_from_1_3_3() {
-    kept_orchestrator_converts_from("1.3.3");
-}
-
-#[test(part = "recipes")]
-fn kept_orchestrator_converts_from_1_3_4() {
-    kept_orchestrator_converts_from("1.3.4");
 }
 
 /// With jq 1.6, `jq -e` takes the output of a failed request for a reply.

@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::process::Command;
 
+use super::cluster;
 use super::routine::{Administrator, Placement, Program, Work, add_override};
-use super::{cluster, old_cluster, old_page, upgrade};
 use crate::recipes::site::Site;
 use support::documents::Markdown;
 use support::harness::needs;
 use support::process::run_checked;
 use support::{WAIT_TIMEOUT, poll_until};
 
-pub(super) const PAGE: &str = "docs/redis.md";
+const PAGE: &str = "docs/redis.md";
 
 const BATCH_SIZE: usize = 100;
 
@@ -106,13 +106,14 @@ pub(super) fn start_redis(site: &Site) {
 }
 
 /// Returns the blocks of "Set up Redis". The machines have the packages, and cannot reach a mirror.
-pub(super) fn set_up_blocks(page: &Markdown) -> Vec<String> {
-    page.section("Set up Redis").replace("sudo apt install", ": ").blocks("sh")
+pub(super) fn set_up_blocks() -> Vec<String> {
+    Markdown::read(PAGE).section("Set up Redis").replace("sudo apt install", ": ").blocks("sh")
 }
 
-fn apply(site: Site, page: &Markdown) -> Administrator<ConfirmedWrites> {
+fn follow_recipe() -> Administrator<ConfirmedWrites> {
+    let site = cluster();
     start_redis(&site);
-    site.paste_everywhere(&set_up_blocks(page).concat());
+    site.paste_everywhere(&set_up_blocks().concat());
     Administrator::new(site, ConfirmedWrites::default(), Placement::Leader)
 }
 
@@ -125,7 +126,7 @@ fn crash_primary(administrator: &mut Administrator<ConfirmedWrites>) {
 
 #[test(part = "recipes")]
 fn redis_survives_administration() {
-    let mut administrator = apply(cluster(), &Markdown::read(PAGE));
+    let mut administrator = follow_recipe();
     administrator.run_routine(&Program {
         unit: "redis-server",
         command: COMMAND,
@@ -149,17 +150,17 @@ while n=$((n + 1)); do
 done
 "#;
 
-/// Converts a cluster whose `redis.conf` has been put back, while a client writes.
-fn redis_converts_from(release: &str) {
-    let mut administrator = apply(old_cluster(release), &old_page(release, "redis.md"));
-    upgrade(&administrator.site);
+/// Repeats the recipe in a cluster whose `redis.conf` has been put back, while a client writes.
+#[test(part = "recipes")]
+fn repeated_set_up_loses_no_write() {
+    let mut administrator = follow_recipe();
     administrator.run(&format!("{PUT_BACK}; systemctl restart redis-server"));
     administrator.site.machines[0].install("writer", WRITER);
     administrator.site.machines[0].run("systemd-run --unit writer writer");
     administrator.site.machines[0].wait_until("test -s /tmp/confirmed");
 
     // The first block must run on a live primary too, and restart no Redis.
-    let [install, configure] = set_up_blocks(&Markdown::read(PAGE)).try_into().unwrap();
+    let [install, configure] = set_up_blocks().try_into().unwrap();
     let leader = administrator.expect_one_copy("the start of the writer");
     for index in [leader, (leader + 1) % 3, (leader + 2) % 3] {
         let machine = &administrator.site.machines[index];
@@ -168,7 +169,10 @@ fn redis_converts_from(release: &str) {
         assert_eq!(machine.run("systemctl show -P MainPID redis-server"), pid);
         administrator.expect_one_copy("redis.sh install");
     }
-    administrator.convert(&configure);
+    for index in 0..administrator.site.machines.len() {
+        administrator.site.machines[index].paste(&configure);
+        administrator.hand_over();
+    }
 
     let client = &administrator.site.machines[0];
     client.run("systemctl stop writer");
@@ -177,27 +181,13 @@ fn redis_converts_from(release: &str) {
          redis-cli -p 16379 smembers live >/tmp/stored
          ! grep -vxFf /tmp/stored /tmp/confirmed",
     );
-
-    // Restarts without a pause are harmless now.
-    administrator.run(&format!("{PUT_BACK}; systemctl restart redis-server"));
-    crash_primary(&mut administrator);
-}
-
-#[test(part = "recipes")]
-fn redis_converts_from_1_3_3() {
-    redis_converts_from("1.3.3");
-}
-
-#[test(part = "recipes")]
-fn redis_converts_from_1_3_4() {
-    redis_converts_from("1.3.4");
 }
 
 #[test(part = "recipes")]
 fn install_detaches_a_replica_only_if_no_primary_responds() {
     const REPLICAOF_CALLS: &str = "redis-cli info commandstats | grep cmdstat_replicaof";
-    let mut administrator = apply(cluster(), &Markdown::read(PAGE));
-    let install = set_up_blocks(&Markdown::read(PAGE)).remove(0);
+    let mut administrator = follow_recipe();
+    let install = set_up_blocks().remove(0);
     let primary = administrator.expect_one_copy("the recipe");
     let replica = &administrator.site.machines[(primary + 1) % 3];
 
@@ -219,7 +209,7 @@ pub(super) fn backup_commands() -> (String, String) {
 
 #[test(part = "recipes")]
 fn snapshot_is_restored_after_a_mistake() {
-    let mut administrator = apply(cluster(), &Markdown::read(PAGE));
+    let mut administrator = follow_recipe();
     let (back_up, restore) = backup_commands();
     administrator.site.machines[0].paste(&back_up);
     let snapshot = administrator.site.machines[0].run("base64 ~admin/backup.rdb");

@@ -1,6 +1,6 @@
 //! The backup and the restore in `docs/recovery.md`, on a voter and a standby whose Redis has a password.
 
-use super::redis::{PAGE, backup_commands, set_up_blocks, start_redis};
+use super::redis::{backup_commands, set_up_blocks, start_redis};
 use crate::recipes::site::{SETUP, Site};
 use support::documents::Markdown;
 use support::systemd::machine::Machine;
@@ -53,7 +53,7 @@ fn restore(machine: &Machine, saved_files: &str, is_voter: bool) {
         machine.wait_until(&format!("{AUTHENTICATE}; redis-cli -e ping"));
     }
     if links_to(&section, SET_UP_LINK) {
-        let install = set_up_blocks(&Markdown::read(PAGE)).remove(0);
+        let install = set_up_blocks().remove(0);
         machine.paste(&install.replace("ringrift-p2p", "./ringrift-p2p"));
     }
     if is_voter && links_to(&section, SNAPSHOT_LINK) {
@@ -79,7 +79,7 @@ fn restored_cluster_has_its_data_and_a_usable_standby() {
     voter.run(&format!("{SETUP} --new-cluster"));
     standby.run(&format!("{SETUP} --join {}", voter.run("ringrift-p2p invite --quiet")));
     site.run_everywhere(SET_PASSWORD);
-    site.paste_everywhere(&set_up_blocks(&Markdown::read(PAGE)).concat());
+    site.paste_everywhere(&set_up_blocks().concat());
     voter.wait_until(&format!("{AUTHENTICATE}; redis-cli -e -p 16379 sadd existing $(seq 1000)"));
     standby.wait_until(&format!("{AUTHENTICATE}; redis-cli -e -p 16379 ping"));
     let saved_files = [back_up(voter), back_up(standby)];

@@ -75,14 +75,6 @@ impl<W: Work> Administrator<W> {
         self.expect_one_copy(script);
     }
 
-    /// Pastes commands on one machine at a time, and lets the work move after each.
-    pub(super) fn convert(&mut self, commands: &str) {
-        for index in 0..self.site.machines.len() {
-            self.site.machines[index].paste(commands);
-            self.hand_over();
-        }
-    }
-
     pub(super) fn restart(&mut self, unit: &str) {
         self.attempt(&format!("systemctl reset-failed; systemctl restart {unit}"));
         self.attempt(&format!("systemctl start {unit}"));
@@ -101,7 +93,7 @@ impl<W: Work> Administrator<W> {
     }
 
     /// Changes the command as `systemctl edit` does, and then reverts the unit.
-    pub(super) fn override_and_revert(&mut self, program: &Program<'_>) {
+    fn override_and_revert(&mut self, program: &Program<'_>) {
         let Program { unit, command, .. } = program;
         self.run(&add_override(unit, &format!("ExecStart=\nExecStart={command}")));
         self.restart(unit);

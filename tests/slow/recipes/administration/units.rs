@@ -4,15 +4,16 @@ use super::copies::Copies;
 use super::package::{self, MYAPP};
 use super::pasting::boot_with_mount;
 use super::routine::{Administrator, Placement, add_override};
-use super::{cluster, old_cluster, old_recipe_commands, recipe_commands, single_node, upgrade};
+use super::{cluster, recipe_commands, single_node};
 use crate::recipes::site::{SETUP, Site};
 use support::documents::Markdown;
 
 pub(super) const RECIPE: &str = "Units on the leader";
 
-fn apply(site: Site, recipe: &str) -> Administrator<Copies> {
+fn follow_recipe() -> Administrator<Copies> {
+    let site = cluster();
     package::install(&site);
-    site.paste_everywhere(recipe);
+    site.paste_everywhere(&recipe_commands(RECIPE));
     let copies = Copies::of_myapp(&site);
     Administrator::new(site, copies, Placement::Leader)
 }
@@ -27,7 +28,7 @@ fn revert_and_crash(administrator: &mut Administrator<Copies>) {
 
 #[test(part = "recipes")]
 fn units_survive_administration() {
-    let mut administrator = apply(cluster(), &recipe_commands(RECIPE));
+    let mut administrator = follow_recipe();
     administrator.run_routine(&MYAPP);
     revert_and_crash(&mut administrator);
     administrator.run(SETUP);
@@ -53,7 +54,7 @@ fn new_machine_joins_and_then_applies_the_recipe() {
 /// `on_lose` is killed before these units have stopped, and `on_gain` then finds their stop pending.
 #[test(part = "recipes")]
 fn units_that_stop_slowly_restart_on_the_same_leader() {
-    let mut administrator = apply(cluster(), &recipe_commands(RECIPE));
+    let mut administrator = follow_recipe();
     administrator.run(&add_override("worker", "ExecStop=/bin/sleep 18"));
     let leader = administrator.expect_one_copy("a slower stop");
 
@@ -82,7 +83,7 @@ fn setup_reads_lists_and_purges_the_drop_ins() {
 
 #[test(part = "recipes")]
 fn backup_has_the_drop_ins() {
-    let administrator = apply(cluster(), &recipe_commands(RECIPE));
+    let administrator = follow_recipe();
     let backup = Markdown::read("docs/recovery.md").block_with("sh", "tar -c");
     let files = administrator.site.machines[0].run(&format!("{backup}tar -tf backup.tar"));
     for drop_in in ["ringrift-p2p.service.d/root.conf", "myapp.service.d/"] {
@@ -121,25 +122,4 @@ fn restored_machine_runs_the_units_only_on_the_leader() {
         "systemctl stop ringrift-p2p; systemctl start myapp; systemctl is-active myapp",
         "inactive",
     );
-}
-
-fn units_convert_from(release: &str) {
-    let mut administrator = apply(old_cluster(release), &old_recipe_commands(release, RECIPE));
-    upgrade(&administrator.site);
-    administrator.hand_over();
-
-    administrator.convert(&recipe_commands(RECIPE));
-    administrator
-        .run("test -z \"$(find /etc/systemd/system -name root.conf -o -name units.conf)\"");
-    revert_and_crash(&mut administrator);
-}
-
-#[test(part = "recipes")]
-fn units_recipe_converts_from_1_3_3() {
-    units_convert_from("1.3.3");
-}
-
-#[test(part = "recipes")]
-fn units_recipe_converts_from_1_3_4() {
-    units_convert_from("1.3.4");
 }

@@ -1,7 +1,7 @@
 //! The recipes "Podman" and "A coordinator in a container".
 
 use super::super::containers::{MYAPP, build_podman_image};
-use super::super::{old_recipe_commands, recipe_commands};
+use super::super::recipe_commands;
 use super::{
     Recipe, boot_with_mount, fail_each_command, reboot_with_mount, single_node, wait_until,
 };
@@ -50,10 +50,10 @@ fn assert_container_stops(machine: &Machine) {
 }
 
 #[test(part = "recipes")]
-fn coordinator_of_1_3_3_survives_failed_commands() {
+fn repeated_coordinator_recipe_survives_failed_commands() {
     let site = Site::boot(1);
     prepare_coordinator(&site);
-    site.paste_everywhere(&old_recipe_commands("1.3.3", RECIPE));
+    site.paste_everywhere(&recipe_commands(RECIPE));
     fail_each_command(site, &coordinator(), assert_container_stops);
 }
 
@@ -61,5 +61,5 @@ fn coordinator_of_1_3_3_survives_failed_commands() {
 fn coordinator_survives_a_reboot_with_a_mount() {
     let site = boot_with_mount("/usr/local");
     prepare_coordinator(&site);
-    reboot_with_mount(site, &coordinator(), &old_recipe_commands("1.3.4", RECIPE));
+    reboot_with_mount(site, &coordinator());
 }

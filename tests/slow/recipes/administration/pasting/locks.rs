@@ -1,7 +1,7 @@
 //! The recipes "Existing systemd unit", "Service" and "systemd timer".
 
 use super::super::locks::EXISTING_UNIT;
-use super::super::{old_recipe_commands, package, recipe_commands};
+use super::super::{package, recipe_commands};
 use super::{
     Recipe, boot_with_mount, fail_each_command, reboot_with_mount, single_node, wait_until,
 };
@@ -42,10 +42,10 @@ fn existing_unit_survives_failed_commands() {
 }
 
 #[test(part = "recipes")]
-fn existing_unit_of_1_3_4_survives_failed_commands() {
+fn repeated_existing_unit_recipe_survives_failed_commands() {
     let site = single_node();
     install_spare(&site);
-    site.paste_everywhere(&old_recipe_commands("1.3.4", EXISTING_UNIT));
+    site.paste_everywhere(&recipe_commands(EXISTING_UNIT));
     fail_each_command(site, &existing_unit(), assert_restarts_under_lock);
 }
 
@@ -66,7 +66,7 @@ fn existing_unit_survives_a_reboot_with_a_mount_on(directory: &str) {
     let site = boot_with_mount(directory);
     site.run_everywhere(&format!("{SETUP} --new-cluster"));
     install_spare(&site);
-    reboot_with_mount(site, &existing_unit(), &old_recipe_commands("1.3.4", EXISTING_UNIT));
+    reboot_with_mount(site, &existing_unit());
 }
 
 #[test(part = "recipes")]

@@ -120,16 +120,18 @@ fn fail_each_command(mut site: Site, recipe: &Recipe, assert_safe: fn(&Machine))
     assert_eq!(machine.run(LIST_FILES), expected_files);
 }
 
-/// Applies a recipe on a machine from [`boot_with_mount`], once as it is, and once after 1.3.4's
-/// `old_commands`, whose drop-ins systemd no longer finds after a reboot.
-fn reboot_with_mount(mut site: Site, recipe: &Recipe, old_commands: &str) {
+/// Applies a recipe on a machine from [`boot_with_mount`], once as it is, and once after a run that
+/// saw no mount, whose drop-ins systemd no longer finds after a reboot.
+fn reboot_with_mount(mut site: Site, recipe: &Recipe) {
     let machine = &mut site.machines[0];
     machine.save_snapshot();
 
-    for earlier_commands in [None, Some(old_commands)] {
+    for was_applied_before_mount in [false, true] {
         machine.boot_snapshot();
-        if let Some(commands) = earlier_commands {
-            machine.paste(commands);
+        if was_applied_before_mount {
+            machine.install("findmnt", "echo /");
+            machine.paste(&recipe.blocks.concat());
+            machine.run("rm /usr/local/bin/findmnt; ls /usr/local/lib/systemd/system/*.d/*.conf");
             machine.reboot();
         }
 

@@ -1,7 +1,6 @@
 //! "Keep the old program for its jobs" in `docs/migration.md`.
 
-use super::super::old_page;
-use super::super::orchestrator::{KEEP, PAGE, install_examples, keep_blocks, prepare_to_keep};
+use super::super::orchestrator::{KEEP, PAGE, keep_blocks, prepare_to_keep};
 use super::{Recipe, boot_with_mount, fail_each_command, reboot_with_mount, wait_until};
 use crate::recipes::site::Site;
 use support::documents::Markdown;
@@ -11,7 +10,7 @@ const FIND_COORDINATOR: &str =
     "grep -slz ^RINGRIFT_IS_COORDINATOR=true /proc/[0-9]*/environ | grep .";
 
 fn recipe() -> Recipe {
-    Recipe { blocks: keep_blocks(&Markdown::read(PAGE)), assert_complete }
+    Recipe { blocks: keep_blocks(), assert_complete }
 }
 
 /// Uses the page's configuration with only its first voter.
@@ -25,19 +24,8 @@ fn prepare(site: &Site) {
     prepare_to_keep(site, &config);
 }
 
-fn wait_leading(machine: &Machine) {
-    wait_until(machine, &format!("systemctl is-active ringrift-python-leader; {FIND_COORDINATOR}"));
-}
-
-fn assert_follows_leader(machine: &Machine) {
-    machine.run("systemctl stop ringrift-p2p");
-    wait_until(machine, &format!("! {FIND_COORDINATOR}"));
-    machine.run("systemctl start ringrift-p2p");
-    wait_leading(machine);
-}
-
 fn assert_complete(machine: &Machine) {
-    wait_leading(machine);
+    wait_until(machine, &format!("systemctl is-active ringrift-python-leader; {FIND_COORDINATOR}"));
     machine.run(
         "systemctl show -P ExecCondition ringrift-python-leader | grep python-may-lead
          systemctl show -P ExecStopPost ringrift-p2p | grep on_lose
@@ -58,18 +46,8 @@ fn orchestrator_survives_failed_commands() {
 }
 
 #[test(part = "recipes")]
-fn orchestrator_of_1_3_3_survives_failed_commands() {
-    let site = Site::boot(1);
-    prepare(&site);
-    install_examples(&site, Some("1.3.3"));
-    site.paste_everywhere(&keep_blocks(&old_page("1.3.3", "migration.md")).concat());
-    install_examples(&site, None);
-    fail_each_command(site, &recipe(), assert_follows_leader);
-}
-
-#[test(part = "recipes")]
 fn orchestrator_survives_a_reboot_with_a_mount() {
     let site = boot_with_mount("/usr/local");
     prepare(&site);
-    reboot_with_mount(site, &recipe(), &keep_blocks(&old_page("1.3.4", "migration.md")).concat());
+    reboot_with_mount(site, &recipe());
 }

@@ -1,18 +1,16 @@
 //! "Set up Redis" and "Back up and restore Redis", on a server that has data.
 
-use super::super::old_page;
-use super::super::redis::{COMMAND, PAGE, PUT_BACK, backup_commands, set_up_blocks, start_redis};
+use super::super::redis::{COMMAND, PUT_BACK, backup_commands, set_up_blocks, start_redis};
 use super::super::routine::add_override;
 use super::{
     Recipe, assert_refused, boot_with_mount, fail_each_command, reboot_with_mount, single_node,
     wait_until,
 };
 use crate::recipes::site::{CONFIG, SETUP, Site};
-use support::documents::Markdown;
 use support::systemd::machine::Machine;
 
 fn set_up() -> Recipe {
-    Recipe { blocks: set_up_blocks(&Markdown::read(PAGE)), assert_complete: assert_durable_primary }
+    Recipe { blocks: set_up_blocks(), assert_complete: assert_durable_primary }
 }
 
 fn start_redis_with_data(site: &Site) {
@@ -43,11 +41,10 @@ fn set_up_survives_failed_commands() {
 
 /// Only the drop-in has the settings here, and only the append-only file has the last write.
 #[test(part = "recipes")]
-fn set_up_of_1_3_4_survives_failed_commands() {
+fn set_up_survives_failed_commands_when_repeated() {
     let site = single_node();
     start_redis_with_data(&site);
-    site.paste_everywhere(&set_up_blocks(&old_page("1.3.4", "redis.md")).concat());
-    assert_durable_primary(&site.machines[0]);
+    set_up().apply(&site.machines[0]);
     site.run_everywhere(PUT_BACK);
 
     fail_each_command(site, &set_up(), |machine| {
@@ -62,7 +59,7 @@ fn set_up_survives_a_reboot_with_a_mount() {
     let site = boot_with_mount("/usr/local");
     site.run_everywhere(&format!("{SETUP} --new-cluster"));
     start_redis_with_data(&site);
-    reboot_with_mount(site, &set_up(), &set_up_blocks(&old_page("1.3.4", "redis.md")).concat());
+    reboot_with_mount(site, &set_up());
 }
 
 /// Until the restore has completed, Redis must have either the snapshot or all of its newer data.

@@ -1,7 +1,7 @@
 //! The recipe "Units on the leader".
 
 use super::super::units::RECIPE;
-use super::super::{old_recipe_commands, package, recipe_commands};
+use super::super::{package, recipe_commands};
 use super::{
     Recipe, assert_refused, boot_with_mount, fail_each_command, reboot_with_mount, single_node,
     wait_until,
@@ -13,11 +13,11 @@ fn recipe() -> Recipe {
     Recipe { blocks: vec![recipe_commands(RECIPE)], assert_complete: assert_restricted }
 }
 
-/// Boots a machine that follows the recipe of an earlier release.
-fn converted_from(release: &str) -> Site {
+/// Boots a machine that already follows the recipe.
+fn restricted_node() -> Site {
     let site = single_node();
     package::install(&site);
-    site.paste_everywhere(&old_recipe_commands(release, RECIPE));
+    site.paste_everywhere(&recipe_commands(RECIPE));
     site
 }
 
@@ -29,11 +29,6 @@ fn assert_stopped_without_node(machine: &Machine, script: &str) {
          if systemctl is-active myapp worker; then false; fi
          systemctl start ringrift-p2p"
     ));
-}
-
-fn assert_follows_leader(machine: &Machine) {
-    assert_stopped_without_node(machine, "");
-    wait_until(machine, "systemctl is-active myapp");
 }
 
 fn assert_restricted(machine: &Machine) {
@@ -53,14 +48,9 @@ fn units_survive_failed_commands() {
     });
 }
 
+/// The second run releases `worker`, which must not be left running.
 #[test(part = "recipes")]
-fn units_of_1_3_3_survive_failed_commands() {
-    fail_each_command(converted_from("1.3.3"), &recipe(), assert_follows_leader);
-}
-
-/// This run also releases `worker`, which must not be left running.
-#[test(part = "recipes")]
-fn units_of_1_3_4_survive_failed_commands() {
+fn changed_units_survive_failed_commands() {
     let recipe = Recipe {
         blocks: vec![recipe_commands(RECIPE).replace("myapp worker", "myapp")],
         assert_complete: |machine| {
@@ -69,7 +59,7 @@ fn units_of_1_3_4_survive_failed_commands() {
             assert_eq!(machine.run("systemctl show -P DropInPaths worker"), "");
         },
     };
-    fail_each_command(converted_from("1.3.4"), &recipe, |machine| {
+    fail_each_command(restricted_node(), &recipe, |machine| {
         assert_stopped_without_node(machine, "systemctl start myapp");
         wait_until(machine, "systemctl is-active myapp");
     });
@@ -80,7 +70,7 @@ fn units_survive_a_reboot_with_a_mount() {
     let site = boot_with_mount("/usr/local");
     site.run_everywhere(&format!("{SETUP} --new-cluster"));
     package::install(&site);
-    reboot_with_mount(site, &recipe(), &old_recipe_commands("1.3.4", RECIPE));
+    reboot_with_mount(site, &recipe());
 }
 
 #[test(part = "recipes")]
@@ -98,7 +88,7 @@ fn script_refuses_a_node_with_its_own_user() {
 
 #[test(part = "recipes")]
 fn script_refuses_units_that_it_cannot_restrict() {
-    let site = converted_from("1.3.4");
+    let site = restricted_node();
     let machine = &site.machines[0];
     machine.run(
         r"cd /etc/systemd/system
@@ -165,18 +155,20 @@ fn script_refuses_other_hooks_until_they_call_it() {
 }
 
 #[test(part = "recipes")]
-fn script_keeps_edits_of_the_drop_ins_of_1_3_3() {
-    let site = converted_from("1.3.3");
+fn script_keeps_edits_of_root_conf() {
+    const DROP_IN: &str = "systemd/system/ringrift-p2p.service.d/root.conf";
+    let site = restricted_node();
     let machine = &site.machines[0];
-    machine.run(
-        "cd /etc/systemd/system/ringrift-p2p.service.d
-         echo ProtectHome=no >>root.conf
-         echo TimeoutStopSec=5min >>units.conf",
-    );
+    machine.run(&format!(
+        "install -D -m 644 /usr/local/lib/{DROP_IN} /etc/{DROP_IN}
+         echo ProtectHome=no >>/etc/{DROP_IN}"
+    ));
 
-    recipe().apply(machine);
-    assert_eq!(machine.run("systemctl show -P ProtectHome ringrift-p2p"), "no");
-    assert_eq!(machine.run("systemctl show -P TimeoutStopUSec ringrift-p2p"), "5min");
+    // The first run moves the copy from `/etc`, and the second finds it in its new place.
+    for _ in 0..2 {
+        recipe().apply(machine);
+        assert_eq!(machine.run("systemctl show -P ProtectHome ringrift-p2p"), "no");
+    }
 }
 
 /// The refusal of a unit that starts before the node recommends these settings.
