@@ -54,7 +54,6 @@ _CONTAINER_UID = 8770
 _MIN_TTL = 2.0
 _MAX_TTL = 3600.0
 _DEFAULT_GRACE = 2.0
-_LEGACY_GRACE = 1.0  # the grace period of 0.2.0, which fits its short grants
 _STOP_MARGIN = 0.1  # the grace period ends this long before the lock expires
 _FAILOVER = 10.0  # the outage that a holder with the default TTL survives
 _LONG_POLL = 60.0
@@ -461,23 +460,19 @@ class _Timing(NamedTuple):
     renewal_interval: float
     grace: float
     max_outage: float  # the longest interruption of renewals that does not stop the work
-    is_limited: bool  # the node or a voter runs 0.2.0
 
     @classmethod
     def of(cls, grant: dict[str, Any], grace: float | None) -> _Timing:
         length = grant["seconds_left"]
-        ttl = grant.get("ttl_seconds", length)
-        is_limited = "limited_by" in grant or "ttl_seconds" not in grant
+        ttl = grant["ttl_seconds"]
         if grace is None:
             grace = min(_DEFAULT_GRACE, ttl / 4)
-        if is_limited:
-            grace = min(grace, max(_LEGACY_GRACE, ttl / 4))
         # The length of a grant that was waited for includes the wait.
         usable = min(length, ttl) - _STOP_MARGIN
         # Leave time for two renewals. Otherwise a healthy holder would be told to stop between two of them.
         interval = min(max(ttl / 20, 0.1), 1.0)
         grace = min(grace, max(0.0, usable - 2 * interval))
-        return cls(length, ttl, interval, grace, max(0.0, usable - grace - interval), is_limited)
+        return cls(length, ttl, interval, grace, max(0.0, usable - grace - interval))
 
     @property
     def stop_after(self) -> float:
@@ -486,14 +481,14 @@ class _Timing(NamedTuple):
     def is_usable(self, elapsed: float, long_poll: bool) -> bool:
         """Returns whether enough of a first grant is left to start work.
 
-        A grant to a queued request is provisional, and 0.2.0 does not credit the time that the request waited.
+        A grant to a queued request is provisional, and may be much shorter than the TTL.
         """
         return elapsed < self.stop_after and (not long_poll or self.length - elapsed >= 0.9 * self.ttl)
 
     def grace_leaves_no_margin(self, ttl: float | None, grace: float | None) -> bool:
         """Returns whether the requested grace period is long, and leaves too little of the TTL for a failover."""
         cannot_grow = ttl is not None or self.ttl >= _MAX_TTL
-        return (grace or 0) >= _FAILOVER and cannot_grow and not self.is_limited and self.max_outage < _FAILOVER
+        return (grace or 0) >= _FAILOVER and cannot_grow and self.max_outage < _FAILOVER
 
 
 class _Attempt:
@@ -587,7 +582,7 @@ class _Attempt:
                     # An immediate request confirms the grant, and gets the full TTL.
                     poll = 0.0
                     continue
-            elif code in ("OLD_VOTER", "OLD_LEADER", "QUARANTINED"):
+            elif code == "QUARANTINED":
                 self._warn_once(code, reason)
             elif state == "refused":
                 raise LockError(f"cannot acquire lock {self._name}: {reason}", code)
@@ -639,9 +634,6 @@ class _Attempt:
 
     def _accept(self, sent: float, grant: dict[str, Any]) -> None:
         timing = _Timing.of(grant, self._grace)
-        if timing.is_limited and (timing.ttl < (self._ttl or 0) or timing.grace < (self._grace or 0)):
-            node = grant.get("limited_by", "the local node")
-            self._warn_once("limited", f"the TTL is limited to a few seconds because {node} runs 0.2.0")
         if timing.grace_leaves_no_margin(self._ttl, self._grace):
             remedy = "shorten `grace`" if timing.ttl >= _MAX_TTL else "raise or omit `ttl`"
             self._warn_once(

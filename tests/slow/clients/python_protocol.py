@@ -28,10 +28,6 @@ def grant(ttl, **fields):
     return {"state": "yours", "term": 1, "token": 7, "seconds_left": ttl, "ttl_seconds": ttl, **fields}
 
 
-def old_grant():
-    return {"state": "yours", "term": 1, "token": 7, "seconds_left": 3.7}
-
-
 def wait_until(condition):
     deadline = time.monotonic() + 30
     while not condition():
@@ -149,19 +145,6 @@ class Protocol(unittest.TestCase):
             self.assertEqual(lock.token(), 7)
         with node(unsettled("QUARANTINED")) as (port, _), self.assertLogs():
             self.assertRaisesRegex(TimeoutError, "QUARANTINED", Lock("x", port=port, wait=0).__enter__)
-
-    def test_legacy_node_refreshes_grant_and_shrinks_grace(self):
-        def script(request, number):
-            if request.get("wait_seconds"):
-                time.sleep(0.5)
-            return old_grant() if number else HELD
-
-        with node(script) as (port, requests), self.assertLogs() as logs:
-            with Lock("x", port=port, ttl=60, grace=30) as lock:
-                wait_until(lambda: len(requests) > 4)
-                self.assertEqual(lock.token(), 7)
-        self.assertEqual([request.get("wait_seconds") for request in requests[:4]], [0, 60, 0, None])
-        self.assertEqual(len(logs.output), 1)
 
     def test_grant_shortened_by_the_wait_is_refreshed(self):
         replies = [HELD, grant(2, seconds_left=0.7)]
