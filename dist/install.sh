@@ -32,25 +32,20 @@ copy_checked() {
         refuse "$1 does not match SHA256SUMS: it is damaged or from another version"
 }
 
-# Fetches the template unit $1@.service. GitHub may rename assets that contain `@`, so releases after 0.6.0 also have
-# it under another name.
+# Fetches the template unit $1@.service. It is published under another name, because GitHub may rename assets that
+# contain `@`.
 copy_template() {
-    if grep -q "  $1.service.template\$" SHA256SUMS; then
-        copy_checked "$1.service.template"
-        mv "$1.service.template" "$1@.service"
-    else
-        copy_checked "$1@.service"
-    fi
+    copy_checked "$1.service.template"
+    mv "$1.service.template" "$1@.service"
 }
 
-# The package restarts a running node itself. --force-confold keeps /etc/default/ringrift-p2p in a rollback to
-# 0.7.0 or earlier, where it is a conffile.
+# The package restarts a running node itself.
 install_package() {
     copy_checked "$package"
     # The _apt user must be able to read the package.
     chmod 755 .
     DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends --reinstall --allow-downgrades \
-        -o Dpkg::Options::=--force-confold "./$package" </dev/null
+        "./$package" </dev/null
 }
 
 install_files() {

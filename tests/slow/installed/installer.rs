@@ -166,23 +166,22 @@ fn assert_installs(machine: &Machine) {
     let success_message =
         format!("ringrift-p2p {} is installed but not started", env!("CARGO_PKG_VERSION"));
     assert!(output.contains(&success_message), "{output}");
-    // GitHub may rename the assets that contain `@`, and earlier releases have only those.
-    for omission in ["rm *@*", "rm *.template; sed -i /template/d SHA256SUMS"] {
-        let output = machine.succeeds(&format!(
-            "rm /etc/debian_version
-             cd $(mktemp -d -p /mnt)
-             cp /mnt/files/* .
-             {omission}
-             sh install.sh .
-             ! dpkg -s ringrift-p2p || exit 1
-             getent passwd ringrift-p2p
-             [ $(systemctl is-enabled ringrift-p2p) = disabled ]
-             cmp /mnt/files/ringrift-lock@.service /etc/systemd/system/ringrift-lock@.service
-             cmp /mnt/files/ringrift-address@.service /etc/systemd/system/ringrift-address@.service
-             ringrift-p2p --version"
-        ));
-        assert!(output.contains(&success_message), "{output}");
-    }
+
+    // GitHub may rename the assets that contain `@`, so the script must not need them.
+    let output = machine.succeeds(
+        "rm /etc/debian_version
+         cd $(mktemp -d -p /mnt)
+         cp /mnt/files/* .
+         rm *@*
+         sh install.sh .
+         ! dpkg -s ringrift-p2p || exit 1
+         getent passwd ringrift-p2p
+         [ $(systemctl is-enabled ringrift-p2p) = disabled ]
+         cmp /mnt/files/ringrift-lock@.service /etc/systemd/system/ringrift-lock@.service
+         cmp /mnt/files/ringrift-address@.service /etc/systemd/system/ringrift-address@.service
+         ringrift-p2p --version",
+    );
+    assert!(output.contains(&success_message), "{output}");
 }
 
 #[test]
