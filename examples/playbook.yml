@@ -130,10 +130,7 @@
     - name: Wait until the cluster can spare a voter
       ansible.builtin.command: /opt/ringrift-p2p voters --json
       register: ringrift_quorum
-      # Nodes up to 1.0.0 report the quorum's tolerance as `survives`.
-      until: >-
-        ringrift_quorum.rc == 0 and (ringrift_quorum.stdout | from_json).quorum_tolerance
-        | default((ringrift_quorum.stdout | from_json).survives) > 0
+      until: ringrift_quorum.rc == 0 and (ringrift_quorum.stdout | from_json).quorum_tolerance > 0
       retries: 30
       delay: 2
       changed_when: false

@@ -1122,7 +1122,7 @@ tests:
       - expr: 'ALERTS{alertname="RingriftSummaryMissing"}'
         eval_time: 6m
         exp_samples: []
-  - name: RingriftProblem is quiet about a failed job, which has its own alert, and about an older leader
+  - name: RingriftProblem is quiet about a failed job, which has its own alert, and about an incomplete summary
     interval: 15s
     input_series:
       - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="job_failed"}', values: '1x80'}

@@ -240,7 +240,7 @@ groups:
             ringrift_p2p_datagrams_rejected_total shows which.
           runbook: docs/runbook.md#a-node-rejects-datagrams
       - alert: RingriftWorkFails
-        # A lost lease is not the fault of the work. A node that lacks the second metric warns of both.
+        # A lost lease is not the fault of the work.
         expr: >-
           increase(ringrift_p2p_work_failures_total[15m]) > 0
           unless increase(ringrift_p2p_work_failures_total[15m]) - increase(ringrift_p2p_lease_resignations_total[15m]) < 0.5
@@ -325,7 +325,7 @@ groups:
 
       # The work. Every node reports these problems, so the rules drop `instance` and fire once per cluster.
       - alert: RingriftLockHolderSilent
-        # A node that lacks the second metric pages for every silent holder.
+        # While a takeover is pending, RingriftLockTakeoverPending fires instead.
         expr: >-
           max by (job) (ringrift_p2p_problem{problem="holder_silent"}
           unless on (job, instance) ringrift_p2p_lock_takeover_pending == 1) == 1

@@ -204,8 +204,6 @@
       const [status, election, members, health] = await Promise.all(
         ["/status", "/election/status", "/members", "/health"].map(get)
       );
-      // A page can outlive a rollback to 1.0.0.
-      status.verdicts ??= { votes: {} };
       data = { status, election, members, health };
       markConnected();
       render();
