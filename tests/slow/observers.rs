@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use support::cluster::{Timing, on_loopback};
 use support::http::Client;
-use support::legacy::MockOrchestrator;
+use support::orchestrator::MockOrchestrator;
 use support::{NAMES, wait_for};
 
 /// A lease long enough to survive a busy machine.

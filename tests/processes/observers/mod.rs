@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Instant;
 use support::cluster::{Cluster, Timing, on_loopback};
 use support::http::Client;
-use support::legacy::MockOrchestrator;
 use support::net::Net;
 use support::node::Node;
+use support::orchestrator::MockOrchestrator;
 use support::process::{Process, program};
 use support::{NAMES, wait_for};
 
