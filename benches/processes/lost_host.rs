@@ -1,5 +1,6 @@
 //! Measures the time without a leader after the leader's host is lost, on a LAN and over a slow
-//! WAN, with default and with legacy timing. etcd runs on the same hosts with its defaults.
+//! WAN, with the default timing and with the orchestrator's. etcd runs on the same hosts with its
+//! defaults.
 //!
 //! The leader's only link is cut for 15 s at a varying moment. etcd's leader is first moved to the
 //! same host, so that one outage affects both. The cases run concurrently, since each mostly waits.
@@ -34,7 +35,7 @@ const WAN_DELAY: Range<Duration> = Duration::from_millis(64)..Duration::from_mil
 const LOST_PERCENT: u8 = 2;
 
 /// The timing of `config/distributed_hosts.yaml`, which allows a lease of up to 60 s.
-const LEGACY_TIMING: &str =
+const ORCHESTRATOR_TIMING: &str =
     "election:\n  heartbeat_interval: 15\n  peer_timeout: 60\n  election_timeout: 30\n";
 
 #[derive(Clone, Copy)]
@@ -42,7 +43,7 @@ struct Case {
     name: &'static str,
     voters: usize,
     is_wan: bool,
-    is_legacy: bool,
+    has_orchestrator_timing: bool,
     /// The number of voters without UDP, counted from the last.
     without_udp: usize,
     /// If set, each run begins with [`suffer_outages`] and then this calm period.
@@ -53,7 +54,7 @@ const LAN: Case = Case {
     name: "LAN, three voters",
     voters: 3,
     is_wan: false,
-    is_legacy: false,
+    has_orchestrator_timing: false,
     without_udp: 0,
     after_outages: None,
 };
@@ -65,7 +66,7 @@ const CASES: [Case; 13] = [
     LAN,
     Case { name: "LAN, five voters", voters: VOTERS, ..LAN },
     Case { name: "LAN, five voters, three without UDP", voters: VOTERS, without_udp: 3, ..LAN },
-    Case { name: "LAN, legacy timing", voters: VOTERS, is_legacy: true, ..LAN },
+    Case { name: "LAN, orchestrator", voters: VOTERS, has_orchestrator_timing: true, ..LAN },
     Case { name: "LAN, just after outages", after_outages: JUST_AFTER, ..LAN },
     Case {
         name: "LAN, five voters, after outages",
@@ -87,7 +88,7 @@ const CASES: [Case; 13] = [
     },
     WAN,
     Case { name: "150 ms, five voters", voters: VOTERS, ..WAN },
-    Case { name: "150 ms, legacy timing", voters: VOTERS, is_legacy: true, ..WAN },
+    Case { name: "150 ms, orchestrator", voters: VOTERS, has_orchestrator_timing: true, ..WAN },
     Case { name: "150 ms, just after outages", after_outages: JUST_AFTER, ..WAN },
     Case {
         name: "150 ms, five voters, after outages",
@@ -144,12 +145,13 @@ impl Case {
             lab.degrade(WAN_DELAY, LOST_PERCENT);
         }
         lab.block_udp(self.voters - self.without_udp..self.voters);
-        if self.is_legacy {
-            lab.config.replace("hosts:\n", &format!("{LEGACY_TIMING}hosts:\n"));
+        if self.has_orchestrator_timing {
+            lab.config.replace("hosts:\n", &format!("{ORCHESTRATOR_TIMING}hosts:\n"));
         }
         (0..lab.len()).for_each(|node| lab.start(node));
-        // The legacy timing has no equivalent in etcd.
-        let etcd = (!self.is_legacy && Etcd::is_installed()).then(|| Etcd::start(&lab));
+        // The orchestrator's timing has no equivalent in etcd.
+        let etcd =
+            (!self.has_orchestrator_timing && Etcd::is_installed()).then(|| Etcd::start(&lab));
         let mut outages = Outages::default();
         let runs =
             if self.after_outages.is_some() { runs.div_ceil(RUNS_PER_HISTORY) } else { runs };

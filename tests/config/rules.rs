@@ -66,7 +66,8 @@ fn lease_and_peer_timeout_default_to_each_other() {
     assert_eq!(timings("heartbeat_interval: 1, lease: 2, peer_timeout: 10"), (2_000, 10_000));
 }
 
-/// Legacy files set timeouts of a minute. These are upper bounds, and must not slow down failover.
+/// The orchestrator's files set timeouts of a minute. These are upper bounds, and must not slow down
+/// failover.
 #[test]
 fn timeouts_limit_an_automatic_lease() {
     let lease = |election: &str| {

@@ -8,7 +8,7 @@ use support::net::Net;
 /// Commands that are skipped because they need systemd or an installed system.
 const SYSTEM_COMMANDS: [&str; 3] = ["systemctl ", "sudo journalctl ", "df "];
 
-/// The legacy runbook's command for stopping a node.
+/// The command with which the orchestrator's runbook stops a node.
 const PKILL: &str = "pkill -f p2p_orchestrator";
 
 #[test]
@@ -48,7 +48,7 @@ fn runbook_commands_work() {
 }
 
 #[test]
-fn pkill_by_legacy_name_stops_node_cleanly() {
+fn pkill_by_orchestrator_name_stops_node_cleanly() {
     needs(&["curl", "pkill"]);
     let dir = tempfile::tempdir().unwrap();
     // Use a private PID namespace, so that `pkill` cannot match any other process.

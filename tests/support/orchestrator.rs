@@ -1,4 +1,4 @@
-//! A mock of the legacy `p2p_orchestrator.py` that serves only `/status`.
+//! A mock of `p2p_orchestrator.py` that serves only `/status`.
 
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,4 +1,4 @@
-"""A mock of the legacy orchestrator's leadership logic: its routes, environment and stored state.
+"""A mock of the Python orchestrator's leadership logic: its routes, environment and stored state.
 
 p2p_orchestrator.py --node-id NAME [--port PORT] [--state FILE]
 """

@@ -241,8 +241,8 @@ fn hooks_guide_examples_work() {
     assert!(loaded.config.hooks.has_work() && loaded.config.health.is_some());
 }
 
-/// Regression test: a worker that prompted on the terminal was stopped indefinitely, and after the
-/// terminal closed, the node remained leader with a worker that could not print.
+/// A worker that prompted on the terminal would be stopped indefinitely. If the node outlived the
+/// terminal, it would remain leader with a worker that cannot print.
 #[test]
 fn worker_has_no_terminal_and_node_exits_on_hangup() {
     let mut cluster = three_voters();

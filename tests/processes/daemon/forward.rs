@@ -86,8 +86,7 @@ fn every_node_forwards_to_leader() {
     }
 }
 
-/// Regression test: the leader raises its term after a voter reboots, which used to reset all
-/// connections.
+/// The leader raises its term after a voter reboots, which must not reset the connections.
 #[test]
 fn raised_term_keeps_connections() {
     let mut cluster = on_loopback(3, Timing::STEADY);

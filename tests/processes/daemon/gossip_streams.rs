@@ -1,4 +1,4 @@
-//! Legacy gossip streams, which anybody can open and confirm, are limited in number and in time.
+//! Keyless gossip streams, which anybody can open and confirm, are limited in number and in time.
 
 use ringrift_wire::{Boot, Envelope, MAX_DATAGRAM, Message, Nack, cluster_tag, encode};
 use socket2::{Domain, Socket, Type};

@@ -127,7 +127,7 @@ fn comparison(report: &Value, field: &str) -> Value {
     json!([field["ours"], field["theirs"], field["agrees"]])
 }
 
-/// Ordinary voters on the default port stand in for the legacy processes.
+/// Ordinary voters on the default port stand in for the orchestrators.
 #[test]
 fn shadows_report_differences_and_never_lead() {
     let mut cluster = on_loopback(5, TIMING);
@@ -190,17 +190,17 @@ fn shadows_report_differences_and_never_lead() {
     }
 }
 
-/// The legacy Python process has fewer fields in `/status`, and different conventions.
+/// The Python orchestrator has fewer fields in `/status`, and different conventions.
 #[test]
-fn shadow_compares_with_legacy_process() {
+fn shadow_compares_with_orchestrator() {
     let mut cluster = on_loopback(5, TIMING);
     let net = Arc::clone(cluster.net(0));
-    let legacy_address: SocketAddr = "127.0.0.66:8770".parse().unwrap();
-    let legacy = MockOrchestrator::start(&net, legacy_address, NAMES[1]);
-    let legacy_url = format!("http://{legacy_address}");
+    let orchestrator_address: SocketAddr = "127.0.0.66:8770".parse().unwrap();
+    let orchestrator = MockOrchestrator::start(&net, orchestrator_address, NAMES[1]);
+    let orchestrator_url = format!("http://{orchestrator_address}");
     for node in 0..5 {
         let mut command = cluster.command(node);
-        command.args(["--shadow", &legacy_url]);
+        command.args(["--shadow", &orchestrator_url]);
         cluster.start_with(node, command);
     }
     let wait_comparisons = |fields: [Value; 3]| {
@@ -213,14 +213,14 @@ fn shadow_compares_with_legacy_process() {
     let peers = json!([4, 4, true]);
     let voters = json!([5, 5, true]);
     wait_comparisons([json!([null, NAMES[1], true]), peers.clone(), voters.clone()]);
-    legacy.set("leader_id", json!("gone-since-december"));
+    orchestrator.set("leader_id", json!("gone-since-december"));
     wait_comparisons([json!([null, "gone-since-december", false]), peers.clone(), voters.clone()]);
-    legacy.set("leader_id", json!(""));
-    legacy.set("voters_alive", json!(2));
+    orchestrator.set("leader_id", json!(""));
+    orchestrator.set("voters_alive", json!(2));
     wait_comparisons([json!([null, "", true]), peers, json!([5, 2, false])]);
     let metric_name = "ringrift_p2p_shadow_disagreement{field=\"voters_alive\"}";
     wait_for("the metric", || (cluster.metric(0, metric_name) > 0.5).then_some(()));
-    legacy.fail();
+    orchestrator.fail();
     let error = wait_for("the error", || {
         cluster.try_status(0)?.0["shadow"]["error"].as_str().map(str::to_owned)
     });

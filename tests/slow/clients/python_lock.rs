@@ -105,8 +105,7 @@ fn holder_survives_outage_and_stops_before_takeover() {
     let token = wait_acquired(&first);
     let second = start_holder(&cluster, 2, "second", "");
 
-    // An outage of 4 s is longer than any grant that 0.2.0 could make with this lease, minus the
-    // grace period.
+    // The TTL, less the grace period, leaves time for an outage of 4 s.
     cluster.kill(1);
     let stopped = || first.out().contains("stopped").then_some(());
     assert!(poll_until(Duration::from_secs(4), stopped).is_none());

@@ -241,7 +241,7 @@ fn clock_mismatch_is_detected() {
         let response = check(skewed_time);
         assert!(response.contains("different clocks"), "{response}");
     }
-    assert_eq!(fixture.client.request("check"), "", "the second 0.1.0 release sends no timestamp");
+    assert_eq!(fixture.client.request("check"), "", "the timestamp is optional");
 }
 
 /// The switch's table still names the previous holder, as it does until the next announcement.

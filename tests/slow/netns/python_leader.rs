@@ -1,5 +1,5 @@
-//! Tests that `examples/python-leader.sh` keeps the legacy `p2p_orchestrator.py` informed of the
-//! leader. The orchestrator keeps the default port, and the nodes use another.
+//! Tests that `examples/python-leader.sh` keeps `p2p_orchestrator.py` informed of the leader.
+//! The orchestrator keeps the default port, and the nodes use another.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ const HOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/python-leader.
 const ORCHESTRATOR: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/p2p_orchestrator.py");
 
-/// Starts the legacy orchestrator on the host of `node`.
+/// Starts the orchestrator on the host of `node`.
 fn start_orchestrator(cluster: &Cluster, node: usize) -> Process {
     let dir = cluster.dir.path();
     let mut command = cluster.net(node).command("python3");

@@ -11,7 +11,7 @@ use support::wait_for;
 /// responses still look recent.
 const LONG_LEASE: Timing = Timing { heartbeat_ms: 5_000, lease_ms: 40_000 };
 
-/// Regression test: the trigger used to depose the leader, leaving none until the partition healed.
+/// If the trigger deposed the leader, there would be none until the partition healed.
 #[test]
 fn trigger_without_quorum_keeps_leader() {
     let scene = Scene::settled(5, LONG_LEASE);

@@ -1,4 +1,4 @@
-//! Installs the legacy runbook's file, which has five host names and no addresses, as
+//! Installs the orchestrator's file, which has five host names and no addresses, as
 //! `docs/install.md` describes. Then adds a worker in each way that `invite` recommends.
 
 use super::guide::CONFIG;
@@ -75,7 +75,7 @@ fn wait_leader(site: &Site, previous_term: u64) -> (&Host, u64) {
     })
 }
 
-/// Runs the commands of the legacy runbook.
+/// Runs the commands of the orchestrator's runbook.
 fn type_runbook(site: &Site) {
     const STATUS: &str = "curl -s http://localhost:8770/status";
 

@@ -100,7 +100,8 @@ pub fn type_runbook(site: &mut Site, _: &mut Instruments) {
     assert!(term(site) > first_term, "the runbook's trigger should cause an election");
 }
 
-/// Forces a leadership change as the legacy runbook does. Each machine has its own PID namespace.
+/// Forces a leadership change as the orchestrator's runbook does. Each machine has its own PID
+/// namespace.
 pub fn kill_leader(site: &mut Site, _: &mut Instruments) {
     let first_term = term(site);
     let leader = site.wait_leader();

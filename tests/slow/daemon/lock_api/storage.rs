@@ -19,7 +19,6 @@ fn rescue_quarantines_locks() {
     assert!(String::from_utf8_lossy(&output.stdout).contains("locks end-quarantine"));
     cluster.wait_agreed(&[leader]);
     expect_quarantine_and_end_it(&cluster, leader);
-    // Ending the quarantine does not shorten the grace period for grants by 0.2.0 leaders, so wait
-    // for it.
+    // Ending the quarantine does not shorten the settling period, so wait for that.
     tcp_client(&cluster, leader).acquire("new", json!({ "wait_seconds": 20 }));
 }
