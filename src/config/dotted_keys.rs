@@ -38,7 +38,8 @@ pub(super) fn expand(root: &mut Node, diagnostics: &Diagnostics) {
 
 /// Moves each `hosts.NAME.is_ephemeral: true` into the host's entry, if that can take it.
 ///
-/// Release 1.1.0 ignored this key, so it must neither add a host nor become a duplicate key.
+/// Otherwise the key is ignored: it must neither add a host nor become a duplicate key, which would
+/// keep the node from starting.
 fn expand_ephemeral(root: &mut Node) {
     for (key, value) in with_merged_keys(&root.value) {
         let Some(name) = ephemeral_host(&key, &value) else { continue };
@@ -87,8 +88,8 @@ fn warn_misspelt(root: &Node, diagnostics: &Diagnostics) {
 /// Rewrites `hosts.NAME: {KEY: VALUE}` as `hosts.NAME.KEY: VALUE`, so that it adds to the host's
 /// entry like any other dotted key. `hosts.NAME: IP` sets the address.
 ///
-/// An entry that repeats a setting stays an unknown key, which is ignored with a warning. Release
-/// 0.3.0 ignored all such entries, and an error would keep that node from starting after an upgrade.
+/// An entry that repeats a setting stays an unknown key, which is ignored with a warning. An
+/// error would keep a node with such a file from starting.
 fn split_host_entries(root: &mut Node) {
     let Value::Map(entries) = &root.value else { return };
     let mut split = Vec::new();

@@ -155,8 +155,7 @@ pub(super) fn is_ours(value: &Value) -> bool {
 }
 
 fn port(text: &str) -> Option<u16> {
-    // Unlike other integers, ports here may have leading zeros (read as decimal), for
-    // compatibility.
+    // Unlike other integers, ports here may have leading zeros (read as decimal).
     let port = match text.parse::<u16>() {
         Ok(port) => port,
         Err(_) => u16::try_from(parse_integer(text).ok()?).ok()?,

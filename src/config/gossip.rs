@@ -53,7 +53,7 @@ impl Section<'_> {
             self.error(name, "expected a path, got an encryption key", remedy);
         }
 
-        // Earlier releases start with this, and there is no key that the node could use instead.
+        // This is only a warning, because there is no key that the node could use instead.
         if self.peek(name).is_some_and(Value::is_null) {
             self.take(name);
             let remedy = "give the path of the key file, or remove the key";

@@ -128,7 +128,7 @@ impl Hooks {
         if self.grace == Self::defaults_for(election).grace {
             keys.shift_remove("grace");
         }
-        // 0.9.0 warns about this key.
+        // Omit a default `kill_mode` too. The settings digest is computed from these keys.
         if self.kill_mode == KillMode::default() {
             keys.shift_remove("kill_mode");
         }

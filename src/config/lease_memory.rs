@@ -123,7 +123,7 @@ mod tests {
         }
     }
 
-    /// Otherwise a node of 0.4.0 with the same file would report that the settings differ.
+    /// The digest is part of the protocol, and covers `lease_memory` only if the file sets it.
     #[test]
     fn default_is_not_part_of_the_digest() {
         let digests = |settings| config(settings).settings_digests();

@@ -1,7 +1,7 @@
 //! `machine.json`: the machine to which the name in `/etc/ringrift/node-id` belongs.
 //!
 //! It exposes a cloned disk on a machine that has the user's own configuration, and therefore no
-//! `node.json`. It is a separate file because earlier releases read all of `node-id` as the name.
+//! `node.json`. It is a separate file because all of `node-id` is read as the name.
 
 use ringrift_wire::NodeId;
 use serde::{Deserialize, Serialize};

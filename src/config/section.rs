@@ -562,7 +562,7 @@ fn check_duplicates_in(
 
 /// Returns the name of `key` if it must be unique in the mapping at `path`.
 fn unique_name<'a>(key: &'a Value, path: &str, schema: &Schema) -> Option<&'a str> {
-    // For compatibility, other programs' sections may repeat numeric keys and `<<`.
+    // Other programs' sections may repeat numeric keys and `<<`.
     let is_number = matches!(key, Value::Plain(text) if text.parse::<i128>().is_ok());
     if is_number && ![keys::TOP, "hosts", "forward"].contains(&path) {
         return None;

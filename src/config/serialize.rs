@@ -67,7 +67,8 @@ impl Host {
         ]);
         keys.extend(declared);
 
-        // An implied `standby` is omitted, because 1.1.0 would count it as drift.
+        // An implied `standby` is omitted, because the settings digest must not depend on
+        // `is_ephemeral`.
         if self.is_ephemeral {
             keys.insert("is_ephemeral".to_owned(), true.into());
             keys.shift_remove("standby");

@@ -25,7 +25,7 @@ pub const SECTIONS: [&str; 11] = [
     "hosts",
 ];
 
-/// The position of [`Config::worker_hooks_digest`]. Releases before 1.2.0 neither send nor compare it.
+/// The position of [`Config::worker_hooks_digest`], which follows the digests of the sections.
 const WORKER_HOOKS: usize = SECTIONS.len();
 
 /// The positions of the sections that configure the leader's work.
@@ -113,7 +113,7 @@ fn keep_host_keys(hosts: &mut Map<String, Value>) {
     hosts.retain(|_, host| {
         let Value::Object(keys) = host else { return false };
         keys.retain(|key, _| HOST_KEYS.contains(&key.as_str()));
-        // This only overrides `is_ephemeral`, which the digests of 1.1.0 do not cover.
+        // This only overrides `is_ephemeral`, which the digest does not cover.
         if keys.get("standby") == Some(&Value::Bool(true)) {
             keys.shift_remove("standby");
         }

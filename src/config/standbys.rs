@@ -109,7 +109,7 @@ mod tests {
             assert_eq!(config.hosts[&w].is_standby(), is_standby, "{keys}");
             assert_eq!(loaded.warnings.len(), warnings, "{keys}");
 
-            // 1.1.0 ignores the key, and its digests must match.
+            // The digests are part of the protocol, and do not cover the key.
             assert_eq!(
                 config.settings_digests(),
                 with_worker(standby).config.settings_digests(),

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn value_that_earlier_releases_accepted_is_a_warning_with_the_cause() {
+    fn common_mistake_is_a_warning_with_the_cause() {
         for (value, cause, ip) in [
             ("10.0.0.100/24 dev eth0", "write only `10.0.0.100`", None),
             ("10.0.0.100 fd00::5", "lock NAME --address", None),

@@ -499,7 +499,7 @@ impl HealthTracker {
             }
             return succession;
         }
-        // A voter of 0.8.0 that lacks the work advertises itself as healthy, and would attract a failback.
+        // A voter that lacks the work must not attract a failback, whatever health it advertises.
         let lacking = placement.incomplete.clone();
         // During a stop, a follower that fails its check also advertises itself as healthy.
         let is_health_hidden = self.is_work_stopped && self.checks_followers();
