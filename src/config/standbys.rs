@@ -22,19 +22,14 @@ impl Config {
     pub(crate) fn describe_standbys(&self, voters: &[NodeId]) -> String {
         let standbys = self.non_voters(voters, Host::is_standby);
         let names = format_list(&standbys);
-        let mut text = match (standbys.is_empty(), self.standbys.allow_unlisted) {
+        match (standbys.is_empty(), self.standbys.allow_unlisted) {
             (true, false) => "none".to_owned(),
             (true, true) => "any node that joins without `--non-voting`".to_owned(),
             (false, false) => format!("{names}, unless set up with `--non-voting`"),
             (false, true) => {
                 format!("{names}, and any node that joins, unless set up with `--non-voting`")
             }
-        };
-
-        if !self.non_voters(voters, Host::is_excluded_as_ephemeral).is_empty() {
-            text += "; a leader on 1.1.0 or earlier also promotes hosts with `is_ephemeral`";
         }
-        text
     }
 
     /// Returns advice if `is_ephemeral` has turned off the automatic replacement of voters.
