@@ -66,7 +66,12 @@ const CASES: [Case; 13] = [
     LAN,
     Case { name: "LAN, five voters", voters: VOTERS, ..LAN },
     Case { name: "LAN, five voters, three without UDP", voters: VOTERS, without_udp: 3, ..LAN },
-    Case { name: "LAN, orchestrator", voters: VOTERS, has_orchestrator_timing: true, ..LAN },
+    Case {
+        name: "LAN, orchestrator's timing",
+        voters: VOTERS,
+        has_orchestrator_timing: true,
+        ..LAN
+    },
     Case { name: "LAN, just after outages", after_outages: JUST_AFTER, ..LAN },
     Case {
         name: "LAN, five voters, after outages",
@@ -88,7 +93,12 @@ const CASES: [Case; 13] = [
     },
     WAN,
     Case { name: "150 ms, five voters", voters: VOTERS, ..WAN },
-    Case { name: "150 ms, orchestrator", voters: VOTERS, has_orchestrator_timing: true, ..WAN },
+    Case {
+        name: "150 ms, orchestrator's timing",
+        voters: VOTERS,
+        has_orchestrator_timing: true,
+        ..WAN
+    },
     Case { name: "150 ms, just after outages", after_outages: JUST_AFTER, ..WAN },
     Case {
         name: "150 ms, five voters, after outages",
