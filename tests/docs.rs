@@ -312,8 +312,7 @@ fn every_page_is_in_the_book_and_the_index() {
     let index = text("docs/README.md");
     for document in files("docs", ".md") {
         let page = document.trim_start_matches("docs/");
-        // The last two only point to where those pages are now.
-        if matches!(page, "SUMMARY.md" | "README.md" | "configuration.md" | "proof.md") {
+        if matches!(page, "SUMMARY.md" | "README.md") {
             continue;
         }
 
@@ -363,7 +362,8 @@ fn links_resolve() {
     assert!(count > 50, "only {count} links were found");
 }
 
-/// Installed alert rules and binaries keep pointing at these, whatever the headings are called now.
+/// The alert rules, messages and examples of the last release point at these, and stay installed
+/// during an upgrade.
 #[test]
 fn links_in_released_alerts_and_messages_resolve() {
     for link in text("tests/fixtures/links.txt").lines() {
@@ -373,7 +373,7 @@ fn links_in_released_alerts_and_messages_resolve() {
     }
 }
 
-/// The next release freezes these links too.
+/// The alert rules of this release stay installed during the next upgrade.
 #[test]
 fn links_in_the_alert_rules_are_recorded() {
     let recorded = text("tests/fixtures/links.txt");
@@ -392,7 +392,7 @@ fn advice_to_edit_a_unit_says_how_to_undo_it() {
     let mut count = 0;
     for page in files("docs", ".md") {
         for paragraph in text(&page).split("\n\n") {
-            if paragraph.contains("systemctl edit ringrift-") && page != "docs/upgrade-notes.md" {
+            if paragraph.contains("systemctl edit ringrift-") {
                 assert!(paragraph.contains("#undo-systemctl-edit)"), "{page}: {paragraph}");
                 count += 1;
             }
