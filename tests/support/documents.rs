@@ -37,6 +37,7 @@ pub fn documents() -> Vec<String> {
         "README.md",
         "SECURITY.md",
         "CONTRIBUTING.md",
+        "RELEASING.md",
         "CHANGELOG.md",
         "ARCHITECTURE.md",
         "benches/README.md",
