@@ -41,7 +41,7 @@ enum Contender {
     Exec,
     ExecShortLease,
     /// A program on every voter that follows the local node through the Python client.
-    WarmStandby,
+    LeaderAware,
     Etcd,
     /// With its default election timeout, etcd grants no TTL below 2 s.
     EtcdShortestTtl,
@@ -50,7 +50,7 @@ enum Contender {
 const CONTENDERS: [Contender; 5] = [
     Contender::Exec,
     Contender::ExecShortLease,
-    Contender::WarmStandby,
+    Contender::LeaderAware,
     Contender::Etcd,
     Contender::EtcdShortestTtl,
 ];
@@ -60,7 +60,7 @@ impl Contender {
         match self {
             Self::Exec => "exec, defaults",
             Self::ExecShortLease => "exec, lease of 2 s",
-            Self::WarmStandby => "warm standby",
+            Self::LeaderAware => "leader-aware program",
             Self::Etcd => "etcdctl lock, default TTL of 10 s",
             Self::EtcdShortestTtl => "etcdctl lock, TTL of 2 s",
         }
@@ -69,7 +69,7 @@ impl Contender {
     const fn peers(self) -> &'static [Peer] {
         match self {
             Self::Exec | Self::ExecShortLease => &[],
-            Self::WarmStandby => &[PYTHON],
+            Self::LeaderAware => &[PYTHON],
             Self::Etcd | Self::EtcdShortestTtl => &[ETCD, ETCDCTL],
         }
     }

@@ -141,7 +141,7 @@ fn start_lab(contender: Contender) -> Lab {
                 let writer = writer::command_line(&writes_file(&lab), host, WRITE_INTERVAL);
                 lab.start_with_work(host, &writer.each_ref().map(String::as_str));
             }
-            Contender::WarmStandby => lab.start(host),
+            Contender::LeaderAware => lab.start(host),
             Contender::Etcd | Contender::EtcdShortestTtl => {}
         }
     }
@@ -152,12 +152,12 @@ fn writes_file(lab: &Lab) -> PathBuf {
     lab.path("writes")
 }
 
-/// Returns the command of the warm standby on `host`.
-fn standby(lab: &Lab, host: usize) -> Command {
+/// Returns the command of the leader-aware program on `host`.
+fn leader_aware_program(lab: &Lab, host: usize) -> Command {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     let mut command = lab.command(host, "python3");
     command.env("PYTHONPATH", root.join("examples")).env("PYTHONDONTWRITEBYTECODE", "1");
-    command.arg(root.join("benches/processes/leader_loss/standby.py")).arg(writes_file(lab));
+    command.arg(root.join("benches/processes/leader_loss/leader_aware.py")).arg(writes_file(lab));
     command.args([host.to_string(), WRITE_INTERVAL.as_millis().to_string()]);
     command
 }
@@ -174,7 +174,7 @@ struct Trial<'a> {
     lab: &'a Lab,
     contender: Contender,
     etcd: Option<Etcd<'a>>,
-    standbys: Vec<Process>,
+    programs: Vec<Process>,
     /// Each `etcdctl lock` with its host, beginning with the holder.
     wrappers: Vec<(usize, Process)>,
     restarts: usize,
@@ -187,13 +187,13 @@ impl<'a> Trial<'a> {
             lab,
             contender,
             etcd: None,
-            standbys: Vec::new(),
+            programs: Vec::new(),
             wrappers: Vec::new(),
             restarts: 0,
         };
         match contender {
             Contender::Exec | Contender::ExecShortLease => {}
-            Contender::WarmStandby => trial.start_standbys(),
+            Contender::LeaderAware => trial.start_programs(),
             Contender::Etcd | Contender::EtcdShortestTtl => trial.etcd = Some(Etcd::start(lab)),
         }
 
@@ -210,10 +210,11 @@ impl<'a> Trial<'a> {
         trial
     }
 
-    fn start_standbys(&mut self) {
+    fn start_programs(&mut self) {
         for host in 0..HOSTS {
-            let name = format!("standby-{host}");
-            self.standbys.push(Process::start(standby(self.lab, host), &self.lab.path(""), &name));
+            let name = format!("program-{host}");
+            let command = leader_aware_program(self.lab, host);
+            self.programs.push(Process::start(command, &self.lab.path(""), &name));
         }
     }
 

@@ -1,4 +1,4 @@
-"""The warm standby of the `leader-loss` benchmark: standby.py FILE HOST INTERVAL_MS
+"""The leader-aware program of the `leader-loss` benchmark: leader_aware.py FILE HOST INTERVAL_MS
 
 It runs on every voter, and appends timestamps to FILE while the local node is the leader. The lines have the format
 of writer.rs, except that each period of leadership has its own writer ID in place of the PID.
