@@ -4,8 +4,7 @@
 //! The election is taken as given: there is one leader at a time, elected by a majority of the
 //! current voters, or of the previous ones while a change is unconfirmed. The leader records
 //! grants. Datagrams are lost, delayed and duplicated, writes are slow or fail, processes crash,
-//! table files are lost, voters are added, removed, upgraded and rolled back, and the cluster is
-//! rescued.
+//! table files are lost or miss a start, voters are added and removed, and the cluster is rescued.
 //!
 //! Every leader must either know each grant that a holder may rely on, or refuse to grant for long
 //! enough.
@@ -24,10 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::search::{Search, System, Violation};
 use crate::setup::{ADDRESS, id};
-use Step::{
-    Append, Crash, Delay, Elect, Exchange, LoseTable, Receive, Rescue, Rollback, ToggleVoter,
-    Upgrade, Wait,
-};
+use Step::{Append, Crash, Delay, Elect, Exchange, LoseTable, Receive, Rescue, ToggleVoter, Wait};
 
 const LOST_GRANT: Violation = "a leader may grant a lock that is held";
 const NEEDLESS_WAIT: Violation =
@@ -57,12 +53,6 @@ enum Mutation {
     LostTableIsEmpty,
     /// A transfer to an earlier process can declare a replica intact.
     IgnoresNonce,
-    /// A table is intact although 0.2.0 has run since it was written.
-    UpgradedTableIsIntact,
-    /// A voter that follows a 0.2.0 leader keeps its table intact.
-    IgnoresLegacyLeader,
-    /// A voter is assumed to run 0.2.0 because it did at the last contact.
-    RemembersRelease,
     /// The table of a node that rescues the cluster counts as intact.
     RescuedTableIsIntact,
     /// The rescuer fetches nothing from the survivors.
@@ -95,12 +85,12 @@ enum Step {
     /// Like `Elect`, but by the voters before an unconfirmed change.
     ElectByPrevious(u8, u8),
     Crash(u8),
+    /// The node restarts twice, and the first start is not recorded in its table file.
+    CrashDuringStart(u8),
     LoseTable(u8),
     ToggleVoter(u8),
     /// The leader returns to the voters before an unconfirmed change.
     Withdraw,
-    Upgrade(u8),
-    Rollback(u8),
     /// The node rescues the cluster. Of the other voters, those in the bit mask have survived.
     Rescue(u8, u8),
 }
@@ -110,14 +100,14 @@ struct Cluster {
     nodes: u8,
     /// The initial voters, as a bit mask.
     voters: u8,
-    /// Whether a long grant has been committed everywhere before.
+    /// Whether a grant has been committed everywhere before.
     is_in_use: bool,
     // The following flags enable the corresponding kinds of step.
     crashes: bool,
     table_losses: bool,
     delays: bool,
     voter_changes: bool,
-    upgrades: bool,
+    failed_starts: bool,
     rescues: bool,
     mutation: Option<Mutation>,
 }
@@ -126,7 +116,6 @@ struct Cluster {
 struct Node {
     nonce: u64,
     term: u64,
-    is_legacy: bool,
     replica: Replica,
     disk: StoredTable,
     writing: Option<StoredTable>,
@@ -160,14 +149,13 @@ struct State {
     version: u32,
     /// The voters before the last change, which may still elect a leader.
     previous_voters: Option<u8>,
-    /// `None` while no node leads, or one that runs 0.2.0.
+    /// `None` while no node leads.
     leader: Option<Leader>,
     delayed: Vec<Packet>,
     grants_appended: u8,
-    has_long_grants: bool,
-    /// The grants that holders rely on, and whether each keeps to the limit of 0.2.0.
-    relied_on: BTreeSet<(LockName, bool)>,
-    /// A table was lost, 0.2.0 has run, or the cluster was rescued.
+    /// The grants that holders rely on.
+    relied_on: BTreeSet<LockName>,
+    /// A table was lost or is stale, or the cluster was rescued.
     may_be_incomplete: bool,
 }
 
@@ -187,10 +175,6 @@ fn lock(index: u8) -> LockName {
 }
 
 impl Node {
-    const fn capability(&self) -> Capability {
-        if self.is_legacy { Capability::InMemory } else { Capability::Table }
-    }
-
     fn start_write(&mut self, now: Instant) {
         if let Some(write) = self.replica.poll_write(now) {
             self.writing = Some(write.state);
@@ -223,11 +207,11 @@ impl State {
         )
     }
 
-    /// Tells `node` the nonce and software version of `other`'s process.
+    /// Tells `node` the nonce of `other`'s process.
     fn learn_process(&mut self, node: u8, other: u8) {
-        let (nonce, capability) = (self.node(other).nonce, self.node(other).capability());
+        let nonce = self.node(other).nonce;
         if node != other && self.voters & 1 << other != 0 {
-            self.node(node).releases.set(id(other), nonce, capability);
+            self.node(node).releases.set(id(other), nonce, Capability::Table);
         }
     }
 
@@ -278,7 +262,7 @@ impl Cluster {
                 quorum_round_trip: Duration::ZERO,
                 commit_index: leader.replication.committed(quorum, &node.replica),
                 is_stalled: false,
-                legacy_voter: releases.any_without_table(),
+                legacy_voter: None,
             };
             let mut manager = LockManager::new(state.now, state.term, 0, &node.replica);
             manager.merge(context, &mut node.replica, &missed);
@@ -301,17 +285,10 @@ impl Cluster {
         }
         let committed = leader.replication.committed(quorum, &node.replica);
         for (_, lock) in leader.pending.extract_if(.., |(index, _)| *index <= committed) {
-            // While a voter runs 0.2.0, the lock manager gives out short deadlines whatever the
-            // record says.
-            let is_short = table.grant(lock).is_some_and(|grant| grant.is_short)
-                || releases.any_without_table().is_some();
-            state.relied_on.insert((lock, is_short));
+            state.relied_on.insert(lock);
         }
         let TableFlags { settling, quarantined, .. } = table.flags();
-        let is_protected = |&(lock, is_short): &(LockName, bool)| {
-            table.grant(lock).is_some() || quarantined || (is_short && settling)
-        };
-        if !state.relied_on.iter().all(is_protected) {
+        if !quarantined && state.relied_on.iter().any(|&lock| table.grant(lock).is_none()) {
             return Err(LOST_GRANT);
         }
         if (settling || quarantined) && !state.may_be_incomplete {
@@ -341,7 +318,7 @@ impl Cluster {
                 .any(|later| node.releases.of_process(id(from), later).is_some());
         let mut replies = Vec::new();
         match (packet.message.clone(), leader) {
-            _ if node.is_legacy || is_outdated => {}
+            _ if is_outdated => {}
             (TableSync::Status(mut status), Some(leader)) => {
                 if self.is(Mutation::AcceptsOldStatus) {
                     status.term = term;
@@ -405,7 +382,6 @@ impl Cluster {
         if state.nodes[usize::from(me)].releases.of_process(id(voter), nonce).is_none() {
             leader.replication.on_restart(id(voter));
         }
-        leader.replication.on_heartbeat_reply(id(voter), nonce, state.term);
         state.node(voter).term = state.term;
         state.learn_process(me, voter);
         state.learn_process(voter, me);
@@ -431,39 +407,15 @@ impl Cluster {
 
     fn elect(&self, state: &mut State, node: u8, electors: u8) -> Result<(), Violation> {
         state.term += 1;
-        let (now, term, is_legacy) = (state.now, state.term, state.node(node).is_legacy);
+        let term = state.term;
         for elector in members(electors) {
             state.learn_process(node, elector);
             state.learn_process(elector, node);
-            let elector = state.node(elector);
-            elector.term = term;
-            // A 0.2.0 leader waits 13 s before its first grant, so this is on disk by then.
-            if is_legacy
-                && !elector.is_legacy
-                && elector.replica.health() == ReplicaHealth::Intact
-                && !self.is(Mutation::IgnoresLegacyLeader)
-            {
-                elector.replica.set_health(ReplicaHealth::Stale);
-                elector.flush(now + WAIT);
-            }
-        }
-        if is_legacy {
-            state.leader = None;
-            state.relied_on.insert((LockName::ANY, true));
-            return Ok(());
+            state.node(elector).term = term;
         }
         let replication = Replication::new(term);
         state.leader =
             Some(Leader { node, replication, outbox: BTreeMap::new(), pending: Vec::new() });
-        self.drive(state)?;
-        if self.is(Mutation::RemembersRelease) {
-            let leader = state.leader.as_mut().expect("there should be a leader");
-            let releases = &state.nodes[usize::from(node)].releases;
-            for voter in members(state.voters).map(id) {
-                let nonce = (0..64).find(|&nonce| releases.of_process(voter, nonce).is_some());
-                leader.replication.on_heartbeat_reply(voter, nonce.unwrap_or(0), term);
-            }
-        }
         self.drive(state)
     }
 
@@ -503,29 +455,17 @@ impl Cluster {
     fn append(state: &mut State) {
         let leader = state.leader.as_mut().expect("there should be a leader");
         let node = &mut state.nodes[usize::from(leader.node)];
-        let is_short = node.releases.any_without_table().is_some();
         let (ttl, bound_ms) = (Ttl::Fixed { ms: 60_000 }, 60_000);
-        let grant = Grant { node: id(0), attempt: 1, token: state.term, ttl, bound_ms, is_short };
+        let grant =
+            Grant { node: id(0), attempt: 1, token: state.term, ttl, bound_ms, is_short: false };
         let lock = lock(state.grants_appended);
         leader.pending.push((node.replica.append(state.term, Change::Grant { lock, grant }), lock));
         state.grants_appended += 1;
-        state.has_long_grants |= !is_short;
     }
 
     /// Returns the elections that `voters` can hold.
-    fn elections(state: &State, voters: u8) -> impl Iterator<Item = (u8, u8)> {
-        let node = |index: u8| &state.nodes[usize::from(index)];
-        let refuses_legacy = move |voter: u8| {
-            let Node { is_legacy, replica, .. } = node(voter);
-            !is_legacy
-                && replica.health() == ReplicaHealth::Intact
-                && replica.table().longest_grant().is_some()
-        };
-        let all = members(voters)
-            .flat_map(move |node| majorities(voters, node).map(move |set| (node, set)));
-        all.filter(move |&(candidate, set)| {
-            !node(candidate).is_legacy || !members(set).any(refuses_legacy)
-        })
+    fn elections(voters: u8) -> impl Iterator<Item = (u8, u8)> {
+        members(voters).flat_map(move |node| majorities(voters, node).map(move |set| (node, set)))
     }
 
     fn leader_steps(&self, state: &State, leader: &Leader, steps: &mut Vec<Step>) {
@@ -568,8 +508,7 @@ impl System for Cluster {
                 .apply(&Change::Flags(TableFlags { long_grants: true, ..TableFlags::default() }));
         }
         let (replica, releases) = (Replica::new(disk.clone()), Releases::default());
-        let node =
-            Node { nonce: 1, term: 1, is_legacy: false, replica, disk, writing: None, releases };
+        let node = Node { nonce: 1, term: 1, replica, disk, writing: None, releases };
         let mut state = State {
             now: Instant::ZERO,
             term: 1,
@@ -580,7 +519,6 @@ impl System for Cluster {
             leader: None,
             delayed: Vec::new(),
             grants_appended: 0,
-            has_long_grants: false,
             relied_on: BTreeSet::new(),
             may_be_incomplete: false,
         };
@@ -592,10 +530,10 @@ impl System for Cluster {
 
     fn steps(&self, state: &State) -> Vec<Step> {
         let mut steps: Vec<Step> =
-            Self::elections(state, state.voters).map(|(node, set)| Elect(node, set)).collect();
+            Self::elections(state.voters).map(|(node, set)| Elect(node, set)).collect();
         if let Some(voters) = state.previous_voters {
             steps.extend(
-                Self::elections(state, voters).map(|(node, set)| Step::ElectByPrevious(node, set)),
+                Self::elections(voters).map(|(node, set)| Step::ElectByPrevious(node, set)),
             );
         }
         if let Some(leader) = &state.leader {
@@ -614,15 +552,10 @@ impl System for Cluster {
         for (index, node) in
             (0..).zip(&state.nodes).filter(|(index, _)| state.voters & 1 << index != 0)
         {
-            if node.is_legacy {
-                steps.push(Upgrade(index));
-                continue;
-            }
             steps.extend(self.crashes.then_some(Crash(index)));
             steps.extend(node.writing.as_ref().map(|_| Step::FailWrite(index)));
             steps.extend(self.table_losses.then_some(LoseTable(index)));
-            // The rollback procedure waits for long grants to end.
-            steps.extend((self.upgrades && !state.has_long_grants).then_some(Rollback(index)));
+            steps.extend(self.failed_starts.then_some(Step::CrashDuringStart(index)));
         }
         steps
     }
@@ -666,11 +599,11 @@ impl System for Cluster {
             ToggleVoter(node) => state.set_voters(state.voters ^ 1 << node),
             Step::Withdraw => state
                 .set_voters(state.previous_voters.expect("a voter change should be unconfirmed")),
-            Upgrade(node) | Rollback(node) => {
-                if step == Upgrade(node) && !self.is(Mutation::UpgradedTableIsIntact) {
-                    state.node(node).disk.health = ReplicaHealth::Stale;
+            Step::CrashDuringStart(node) => {
+                let disk = &mut state.node(node).disk;
+                if disk.health == ReplicaHealth::Intact {
+                    disk.health = ReplicaHealth::Stale;
                 }
-                state.node(node).is_legacy = step == Rollback(node);
                 state.restart(node);
                 state.may_be_incomplete = true;
             }
@@ -857,30 +790,13 @@ fn several_late_tables() {
 }
 
 #[test]
-fn mixed_cluster_waits_for_legacy_grants() {
-    let cluster = Cluster { upgrades: true, is_in_use: false, ..Cluster::new(3, ABC) };
-    let mutations = [Mutation::UpgradedTableIsIntact, Mutation::IgnoresLegacyLeader];
-    check("0.2.0 voter", &cluster, &[A_LEADS, &[Rollback(C), Exchange(C), Append]], 4, &mutations);
-}
-
-/// `b` last had contact with `c` before `c` was upgraded. Since then, `a` has brought `c` up to
-/// date.
-#[test]
-fn unobserved_upgrade() {
-    let cluster = Cluster { upgrades: true, is_in_use: false, ..Cluster::new(3, ABC) };
-    let legacy = [Rollback(C), Elect(B, BC), Exchange(A), Elect(A, AC), Exchange(B)];
-    let upgraded = [Upgrade(C), Exchange(C), Elect(B, AB), Exchange(A), Append];
-    check("unseen upgrade", &cluster, &[&legacy, &upgraded], 3, &[Mutation::RemembersRelease]);
-}
-
-#[test]
 fn random_walks() {
     let faults =
         Cluster { crashes: true, delays: true, voter_changes: true, ..Cluster::new(5, ABC) };
     for system in &[
         Cluster { is_in_use: false, ..faults.clone() },
         Cluster { table_losses: true, ..faults.clone() },
-        Cluster { upgrades: true, is_in_use: false, ..faults.clone() },
+        Cluster { failed_starts: true, table_losses: true, ..faults.clone() },
         Cluster { table_losses: true, rescues: true, ..faults.clone() },
         Cluster { table_losses: true, voter_changes: false, voters: 0b11111, ..faults.clone() },
     ] {

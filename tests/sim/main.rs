@@ -29,7 +29,6 @@ mod mutations;
 mod mutator;
 mod network;
 mod observe;
-mod older_voter;
 mod operator;
 mod options;
 mod process;

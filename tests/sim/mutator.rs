@@ -14,10 +14,7 @@ use std::collections::BTreeMap;
 use crate::checkers::statuses::Published;
 use crate::codec::repair;
 use crate::host::{duration, initial_store_id};
-use crate::older_voter;
 use crate::options::{MS, Nanos};
-
-const FIRST_HOST: &str = "v1";
 
 /// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,8 +93,6 @@ pub(crate) enum Mutation {
     HidesFailedTableWrites,
     /// A voter reports its last promise as a second older than it is.
     OverstatesPromiseAge,
-    /// Not a bug: the first host speaks the lock protocol of 0.4.0, and records its bounds.
-    OlderFirstHost,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -421,9 +416,6 @@ impl Mutator {
                 Message::TableSync(TableSync::StatusWithAge { promise_age_ms, .. }),
             ) => {
                 *promise_age_ms += 1_000;
-            }
-            (Mutation::OlderFirstHost, message) if envelope.sender.as_str() == FIRST_HOST => {
-                older_voter::rewrite(message);
             }
             _ => {}
         }

@@ -2,8 +2,8 @@
 //! manager (rules 13 to 15 of [`ringrift_proto::locks`]).
 //!
 //! The invariant is that no leader is due to expire the grant before its holder's deadline, in true
-//! time. Leases change in length, voters restart, are replaced and run older releases, and clocks
-//! drift. Replication is taken as given, as in [`crate::locks`].
+//! time. Leases change in length, voters restart and are replaced, and clocks drift. Replication
+//! is taken as given, as in [`crate::locks`].
 //!
 //! Each test checks every history of a few steps after a scripted prefix, and then plants a
 //! tempting shortcut to show that the check finds it. Random walks combine all features.
@@ -35,8 +35,6 @@ pub enum Mutation {
     TrustsOwnMemory,
     /// The new leader asks nobody, and subtracts one lease from the time of its election.
     SubtractsLease,
-    /// Voters report their promises to leaders of older releases too.
-    TrustsOlderLeaders,
     /// The new leader takes the reported ages at face value.
     OmitsDriftMargin,
     /// A silent holder's remaining time is counted from the present.
@@ -71,12 +69,6 @@ fn renewal_while_the_quorum_is_stalled() {
 }
 
 #[test]
-fn predecessor_runs_an_older_release() {
-    let system = Cluster { older: A, ..Cluster::of(3) };
-    check("older leader", system, STALLED_QUORUM, &[Mutation::TrustsOlderLeaders]);
-}
-
-#[test]
 fn predecessor_has_a_slow_clock() {
     let system = Cluster { fast_clocks: B | C, ..Cluster::of(3) };
     check("slow clock", system, STALLED_QUORUM, &[Mutation::OmitsDriftMargin]);
@@ -94,7 +86,7 @@ fn successor_missed_the_last_heartbeats() {
 
 #[test]
 fn only_witness_of_the_last_heartbeat_restarts() {
-    let prefix = [UNINFORMED_SUCCESSOR, &[Restart { node: 1, is_older: false }]].concat();
+    let prefix = [UNINFORMED_SUCCESSOR, &[Restart(1)]].concat();
     check("restart", Cluster::of(3), &prefix, &[Mutation::ForgetsPromises]);
 }
 
@@ -194,7 +186,7 @@ fn random_walks_combine_every_feature() {
     let base = Cluster { nodes: 4, has_waiter: true, looks_ahead: true, ..Cluster::of(3) };
     for system in [
         base,
-        Cluster { older: A | D, first_ttl: LONG_TTL, ..base },
+        Cluster { first_ttl: LONG_TTL, ..base },
         Cluster { fast_clocks: B | C, ..base },
         Cluster { fast_clocks: A | D, first_ttl: LONG_TTL, ..base },
         Cluster { voters: 5, nodes: 5, fast_clocks: B, ..base },

@@ -37,8 +37,6 @@ pub struct Cluster {
     /// The first nodes are the voters.
     pub voters: u8,
     pub nodes: u8,
-    /// The nodes that start with a release that knows no anchor.
-    pub older: Nodes,
     pub fast_clocks: Nodes,
     pub first_ttl: u32,
     pub has_waiter: bool,
@@ -94,10 +92,7 @@ pub enum Step {
     ToggleReplication,
     /// While replication is stalled, the oldest pending change is committed.
     CommitOne,
-    Restart {
-        node: u8,
-        is_older: bool,
-    },
+    Restart(u8),
     /// The node also loses its promise.
     Reboot(u8),
     Invite(u8),
@@ -142,11 +137,6 @@ pub struct State {
     deadline: Duration,
 }
 
-/// A process's nonce also tells its release, as the exchange of revisions does.
-const fn is_older(nonce: u64) -> bool {
-    nonce % 2 == 1
-}
-
 fn members(nodes: Nodes) -> impl Iterator<Item = u8> {
     (0..8).filter(move |node| nodes & (1 << node) != 0)
 }
@@ -183,7 +173,6 @@ impl Cluster {
         Self {
             voters,
             nodes: voters,
-            older: 0,
             fast_clocks: 0,
             first_ttl: SHORT_TTL,
             has_waiter: false,
@@ -218,7 +207,7 @@ impl Cluster {
         Core::new(CoreConfig { me: id(node), nonce, max_lease, drift_ppm }, restored)
     }
 
-    fn restart(&self, state: &mut State, node: u8, is_older: bool, promise: RestoredPromise) {
+    fn restart(&self, state: &mut State, node: u8, promise: RestoredPromise) {
         let Node { core, nonce, .. } = &mut state.nodes[usize::from(node)];
         let restored = Restored {
             store: core.store_id(),
@@ -226,7 +215,7 @@ impl Cluster {
             promise,
             may_release: true,
         };
-        *nonce = (*nonce / 2 + 1) * 2 + u64::from(is_older);
+        *nonce += 1;
         *core = self.start(node, *nonce, restored);
         self.send(state, node, Nodes::MAX);
     }
@@ -313,7 +302,7 @@ impl Cluster {
 
     /// Returns the age that `voter` reports to the leader, if any.
     fn promise_age(&self, state: &State, leader: &Leader, voter: u8) -> Option<Duration> {
-        let Node { core, nonce, .. } = state.node(voter);
+        let core = &state.node(voter).core;
         let promise = core.past_promises().before(
             id(leader.node),
             state.node(leader.node).nonce,
@@ -324,14 +313,12 @@ impl Cluster {
                 .is(Mutation::ForgetsPromises)
                 .then(|| self.clock(state, voter).since(START));
         };
-        let is_trusted = !is_older(promise.nonce) || self.is(Mutation::TrustsOlderLeaders);
-        (is_trusted && !is_older(*nonce)).then(|| self.clock(state, voter).since(promise.made_at))
+        Some(self.clock(state, voter).since(promise.made_at))
     }
 
     fn last_anchor(&self, state: &State, leader: &Leader, reporters: Nodes) -> Option<Instant> {
         let now = self.clock(state, leader.node);
         match self.mutation {
-            _ if is_older(state.node(leader.node).nonce) => return None,
             Some(Mutation::TrustsOwnMemory) => {
                 return Some(now - self.promise_age(state, leader, leader.node)?);
             }
@@ -383,17 +370,17 @@ impl Cluster {
         let Some(&Leader { node, first_term, manager: Some(_), .. }) = state.leader.as_ref() else {
             return;
         };
-        let (now, Node { core, nonce, .. }) = (self.clock(state, node), state.node(node));
+        let now = self.clock(state, node);
+        let core = &state.node(node).core;
         let lease = core.lease().expect("a leader has a lease");
         let anchor = match (self.mutation, request) {
-            _ if is_older(*nonce) => now,
             (Some(Mutation::ChangesOnlyNewLeader), _)
             | (Some(Mutation::CheckpointsFromPresent), None) => now,
             (Some(Mutation::LowersFromPresent), Some((HOLDER, _))) if !gets_reply => now,
             (Some(Mutation::AnchorsAtLease), _) => lease.sent_at,
             _ => core.anchor().expect("a leader has an anchor"),
         };
-        let heartbeat_interval = Duration::from_millis(if is_older(*nonce) { 0 } else { 140 });
+        let heartbeat_interval = Duration::from_millis(140);
         loop {
             let mut replica = replica(state, first_term);
             let cx = LeaderContext {
@@ -542,7 +529,7 @@ impl System for Cluster {
     /// Returns a cluster whose first node leads, and has granted the lock.
     fn initial(&self) -> State {
         let node = |node: u8| {
-            let nonce = 2 + u64::from(self.older & (1 << node) != 0);
+            let nonce = 1;
             let voters = Arc::new(voter_set(0..self.voters));
             let record = Some(VoteRecord { voters, ..VoteRecord::new(Lease::Long.duration()) });
             let restored = Restored {
@@ -580,7 +567,7 @@ impl System for Cluster {
         let mut steps = vec![Step::ToggleReplication];
         steps.extend(WAITS_MS.map(Step::Wait));
         for node in 0..self.nodes {
-            steps.extend([false, true].map(|is_older| Step::Restart { node, is_older }));
+            steps.push(Step::Restart(node));
             steps.push(Step::Reboot(node));
             steps.extend(
                 state
@@ -685,13 +672,13 @@ impl System for Cluster {
                 self.run_manager(state, Some((HOLDER, op)), step == Step::Renew(ms));
             }
             Step::ToggleReplication => state.is_replicating = !state.is_replicating,
-            Step::Restart { node, is_older } => {
+            Step::Restart(node) => {
                 let promise = RestoredPromise::Exact(state.node(node).promise_file);
-                self.restart(state, node, is_older, promise);
+                self.restart(state, node, promise);
             }
             Step::Reboot(node) => {
                 let promise = RestoredPromise::Unknown { last_possible: self.clock(state, node) };
-                self.restart(state, node, is_older(state.node(node).nonce), promise);
+                self.restart(state, node, promise);
             }
             Step::Invite(node) => state.core(leader).invite(Some(id(node))),
             Step::ToggleVoter(node) => {

@@ -17,7 +17,7 @@ use ringrift_wire::Ttl;
 
 use crate::search::{Search, Violation};
 use system::Call::{Acquire, Renew, TryAcquire};
-use system::Step::{Call, DelayGrant, Elect, ElectLegacy, Expire, Tick, ToggleReplication};
+use system::Step::{Call, DelayGrant, Elect, Expire, Tick, ToggleReplication};
 use system::{Client, Locks, OlderTable, Step};
 
 const OVERLAP: Violation = "two clients hold the lock";
@@ -25,6 +25,7 @@ const TOKEN_ORDER: Violation = "a holder's token is not above all earlier ones";
 const REPEATED_JOB: Violation = "a job starts again after it finished, or despite no-retry";
 
 const SHORT: Ttl = Ttl::Fixed { ms: 2_000 };
+const MEDIUM: Ttl = Ttl::Fixed { ms: 10_000 };
 const LONG: Ttl = Ttl::Fixed { ms: 60_000 };
 const AUTO: Ttl = Ttl::Auto { grace_ms: 2_000 };
 
@@ -37,7 +38,7 @@ pub enum Mutation {
     IgnoresAttempt,
     /// A report releases the lock, whoever holds it.
     ReportReleases,
-    /// A report during the grace period after failover proves that the lock is free, as in 0.2.0.
+    /// A report during the grace period after failover proves that the lock is free.
     ReportEndsGracePeriod,
     /// A new leader derives the default TTL from its own lease instead of the record.
     TrustsOwnLease,
@@ -57,12 +58,10 @@ pub enum Mutation {
     TokensIgnoreTerm,
     /// A job's history is lost on failover.
     ForgetsRuns,
-    /// A new leader grants locks immediately after a 0.2.0 leader.
+    /// A new leader grants locks immediately, although its table may lack a grant.
     SkipsGracePeriod,
     /// A leader grants locks immediately after a rescue.
     SkipsQuarantine,
-    /// A 0.2.0 voter is elected although a grant outlasts what that version waits for.
-    ElectsLegacyOverLongGrant,
     /// The quarantine ends without the late voter's changes.
     MergesNothing,
     /// `locks break` frees the lock, whoever holds it by then.
@@ -184,16 +183,11 @@ fn leader_change_during_a_report() {
     scenario.check(4, &[(Mutation::AnswersBeforeCommit, REPEATED_JOB)]);
 }
 
-/// A 0.2.0 client reports with a renewal, which its release may overtake.
+/// A client reports with a renewal, which its release may overtake.
 #[test]
-fn legacy_report_arrives_after_the_release() {
-    let [first, second] = job_clients(true);
-    Scenario::new(
-        "overtaken report",
-        [first.legacy(), second],
-        &[Call(0, Acquire), Step::DelayRequest(0)],
-    )
-    .check(4, &[]);
+fn report_arrives_after_the_release() {
+    let prefix = [Call(0, Acquire), Step::DelayRequest(0)];
+    Scenario::new("overtaken report", job_clients(true), &prefix).check(4, &[]);
 }
 
 #[test]
@@ -202,37 +196,30 @@ fn no_retry_job_starts_at_most_once() {
     scenario.check(3, &[(Mutation::ForgetsRuns, REPEATED_JOB)]);
 }
 
-/// The job of the first client has lapsed, the second client holds the lock, and a third wants it.
-fn late_report(name: &'static str, prefix: &[Step]) -> Scenario {
-    let clients = [Client::new(0, &[SHORT]).job(true, false), Client::new(1, &[LONG])];
+/// The job of the first client has lapsed, the second client holds the lock with `ttl`, and a third
+/// wants it.
+fn late_report(name: &'static str, ttl: Ttl, prefix: &[Step]) -> Scenario {
+    let clients = [Client::new(0, &[SHORT]).job(true, false), Client::new(1, &[ttl])];
     Scenario::new(name, clients, prefix)
         .with(|system| system.clients.push(Client::new(2, &[SHORT])))
 }
 
 #[test]
 fn late_report_frees_nothing() {
-    let scenario = late_report("late report", CONTENDED).then(&[Expire]);
+    let scenario = late_report("late report", LONG, CONTENDED).then(&[Expire]);
     scenario.check(3, &[(Mutation::ReportReleases, OVERLAP)]);
 }
 
-/// The second client got the lock from a 0.2.0 leader, so the next leader has no record of it.
+/// The next leader has no record of the second client's grant.
 #[test]
 fn late_report_does_not_end_grace_period() {
-    let prefix = [Call(0, Acquire), Expire, ElectLegacy(0), Expire, Call(1, TryAcquire), Elect(0)];
-    let scenario =
-        late_report("late report, grace period", &prefix).with(|system| system.legacy = true);
+    let prefix = [Call(0, Acquire), Expire, Call(1, TryAcquire), Step::Settle];
+    let scenario = late_report("late report, grace period", MEDIUM, &prefix)
+        .with(|system| system.settling = true);
     scenario.check(
         3,
         &[(Mutation::ReportEndsGracePeriod, OVERLAP), (Mutation::SkipsGracePeriod, OVERLAP)],
     );
-}
-
-#[test]
-fn legacy_voter_takes_over() {
-    let clients = [Client::new(0, &[LONG]), Client::new(1, &[AUTO]).legacy()];
-    let scenario = Scenario::new("0.2.0 leader", clients, &[Call(0, Acquire)]);
-    let mutations = [(Mutation::ElectsLegacyOverLongGrant, OVERLAP)];
-    scenario.with(|system| system.legacy = true).check(4, &mutations);
 }
 
 #[test]
@@ -321,17 +308,23 @@ fn break_frees_only_the_token_shown() {
 fn random_walks_send_every_message() {
     let mixed = vec![
         Client::new(0, &[SHORT, LONG, AUTO]),
-        Client::new(1, &[AUTO]).job(true, false).legacy(),
+        Client::new(1, &[AUTO]).job(true, false),
         Client::new(2, &[LONG, SHORT]).job(true, false),
         Client { attempt: 43, ..Client::new(2, &[SHORT]).job(true, true) },
     ];
     let all_jobs =
         |retry| (0..4).map(|node| Client::new(node, &[SHORT, AUTO]).job(retry, false)).collect();
+    let short_lived = vec![
+        Client::new(0, &[SHORT, MEDIUM]),
+        Client::new(1, &[MEDIUM]).job(true, false),
+        Client::new(2, &[SHORT]).job(true, false),
+    ];
     let base = Locks { leases: vec![1, 30], ..Locks::default() };
     let systems = [
-        Locks { clients: mixed.clone(), legacy: true, operator: true, ..base.clone() },
-        Locks { clients: mixed.clone(), legacy: true, drift: true, ..base.clone() },
+        Locks { clients: mixed.clone(), operator: true, ..base.clone() },
+        Locks { clients: mixed.clone(), drift: true, ..base.clone() },
         Locks { clients: mixed, table_losses: true, ..base.clone() },
+        Locks { clients: short_lived, settling: true, ..base.clone() },
         Locks { clients: all_jobs(true), table_losses: true, ..base.clone() },
         Locks { clients: all_jobs(true), drift: true, ..base.clone() },
         Locks { clients: all_jobs(false), ..base },
@@ -339,8 +332,8 @@ fn random_walks_send_every_message() {
     for system in &systems {
         Search { name: "random walks", system, prefix: &[] }.assert_safe_on_walks();
     }
-    // Thirteen operations, five claims of 0.2.0, and the report of a job whose lock has lapsed.
+    // Thirteen operations, and the report of a job whose lock has lapsed.
     let coverage = systems[0].coverage.borrow();
-    assert_eq!(coverage.len(), 19, "{coverage:?}");
+    assert_eq!(coverage.len(), 14, "{coverage:?}");
     assert!(systems[2].coverage.borrow().contains("late table"));
 }

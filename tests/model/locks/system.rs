@@ -4,13 +4,12 @@ use core::cell::RefCell;
 use core::time::Duration;
 use ringrift_client::attempt::Attempt;
 use ringrift_proto::locks::{
-    LeaderContext, LockManager, MissedChanges, Replica, Requester, SETTLING, STALE_AFTER,
-    StoredTable, Table, compat,
+    LeaderContext, LockManager, MissedChanges, Replica, Requester, STALE_AFTER, StoredTable, Table,
 };
-use ringrift_proto::time::{Instant, under_drift};
+use ringrift_proto::time::Instant;
 use ringrift_wire::{
-    Change, Grant, Invocation, JobKey, LegacyLockOp, LockClaim, LockName, LockOp, LockRequest,
-    LockResult, LockState, Outcome, Report, TableFlags, TableVersion, Ttl, UserName,
+    Change, Grant, Invocation, JobKey, LockName, LockOp, LockRequest, LockResult, Outcome, Report,
+    TableFlags, TableVersion, Ttl, UserName,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,24 +39,18 @@ pub struct Client {
     /// The client acquires with the first TTL and renews with any of them.
     pub ttls: Vec<Ttl>,
     pub job: Option<Invocation>,
-    /// Its node runs 0.2.0.
-    pub is_legacy: bool,
 }
 
 impl Client {
     /// Every client uses the same attempt ID, as programs with a fixed random seed would.
     pub fn new(node: u8, ttls: &[Ttl]) -> Self {
-        Self { node, attempt: 42, ttls: ttls.to_vec(), job: None, is_legacy: false }
+        Self { node, attempt: 42, ttls: ttls.to_vec(), job: None }
     }
 
     pub fn job(self, retry: bool, force: bool) -> Self {
         // All invocations count as the same run, however far the clocks drift apart.
         let (user, within_ms) = (UserName::ROOT, 86_400_000);
         Self { job: Some(Invocation { user, due_ms: UNIX_MS, within_ms, force, retry }), ..self }
-    }
-
-    pub fn legacy(self) -> Self {
-        Self { is_legacy: true, ..self }
     }
 }
 
@@ -68,8 +61,9 @@ pub struct Locks {
     pub leases: Vec<u64>,
     /// The leaders' clocks run twice as fast as the clients'.
     pub drift: bool,
-    /// Voters are upgraded and rolled back, and those that run 0.2.0 may lead.
-    pub legacy: bool,
+    /// A leader recovers an outdated table, and only waits out the settling period. That covers no
+    /// TTL longer than the period.
+    pub settling: bool,
     /// An operator moves, watches and breaks the lock, forgets its job, and rescues the cluster.
     pub operator: bool,
     /// A leader recovers an outdated table, and merges the newest one later.
@@ -89,8 +83,7 @@ pub enum Call {
     GiveUp,
     /// Renews with the TTL at this index.
     Renew(usize),
-    /// Its job ends, and it reports that with a renewal. 0.2.0 does so even after the lock has
-    /// lapsed.
+    /// Its job ends, and it reports that with a renewal, even after the lock has lapsed.
     RenewFinished,
     ReleaseFinished,
     /// It stops its work and releases the lock without a report.
@@ -117,8 +110,8 @@ pub enum Step {
     Expire,
     /// Another leader takes over, and recovers this many of the uncommitted changes.
     Elect(usize),
-    ElectLegacy(usize),
-    ToggleLegacyVoter,
+    /// The next leader has an outdated table, and begins a settling period.
+    Settle,
     SetLease(u64),
     Move(usize),
     Watch,
@@ -179,29 +172,13 @@ struct ClientState {
     delayed_grant: Option<(Duration, u64, Duration)>,
 }
 
-/// A 0.2.0 leader, without that release's bugs. It persists nothing.
-#[derive(Clone, Debug, Hash)]
-struct LegacyLeader {
-    grace_ends_at: Instant,
-    /// The holder's client index, its token and the expiry.
-    grant: Option<(usize, u64, Instant)>,
-    tokens_issued: u64,
-}
-
-#[derive(Clone, Debug, Hash)]
-enum Leader {
-    Current(Box<LockManager>),
-    Legacy(LegacyLeader),
-}
-
 #[derive(Clone, Debug, Hash)]
 pub struct State {
     now: Instant,
     term: u64,
     lease: Duration,
-    leader: Leader,
+    manager: Box<LockManager>,
     deposed: Option<Box<Self>>,
-    has_legacy_voter: bool,
     /// The leader's table, and its index.
     table: Table,
     index: u64,
@@ -209,7 +186,7 @@ pub struct State {
     committed: Table,
     uncommitted: Vec<Change>,
     is_replicating: bool,
-    /// The table of a lagging replica, or `None` once the cluster has been rescued.
+    /// The table of a lagging replica, or `None` once a leader has recovered it.
     outdated_table: Option<Table>,
     /// The table of the last leader whose changes were not all recovered.
     diverged_table: Option<Table>,
@@ -223,7 +200,7 @@ pub struct State {
     highest_started_token: u64,
     /// The value of `highest_issued_token` when a leader first confirmed that the job had finished.
     token_at_finish: Option<u64>,
-    /// A rescue, lost tables, an operator or a 0.2.0 voter may have lost the job's history.
+    /// A rescue, an outdated table or an operator may have lost the job's history.
     may_forget_runs: bool,
 }
 
@@ -245,17 +222,6 @@ const fn op_kind(op: &LockOp) -> &'static str {
         LockOp::EndQuarantine => "end the quarantine",
         LockOp::Break { .. } => "break",
         LockOp::ForgetJob { .. } => "forget a job",
-    }
-}
-
-const fn legacy_op_kind(op: &LegacyLockOp) -> &'static str {
-    match op {
-        LegacyLockOp::Acquire { .. } => "0.2.0 take",
-        LegacyLockOp::Renew { is_done: false, .. } => "0.2.0 keep",
-        LegacyLockOp::Renew { is_done: true, .. } => "0.2.0 done",
-        LegacyLockOp::Release => "0.2.0 end",
-        LegacyLockOp::Move { .. } => "0.2.0 move",
-        LegacyLockOp::Settle => panic!("voters handle Settle, not the lock manager"),
     }
 }
 
@@ -294,16 +260,11 @@ impl State {
     }
 
     fn next_expiry(&self) -> Option<Instant> {
-        let times = match &self.leader {
-            Leader::Current(manager) => [
-                manager.held(&self.table).next().map(|status| status.expires),
-                manager.settling_until(&self.table),
-                manager.quarantined_until(&self.table),
-            ],
-            Leader::Legacy(leader) => {
-                [leader.grant.map(|(.., until)| until), Some(leader.grace_ends_at), None]
-            }
-        };
+        let times = [
+            self.manager.held(&self.table).next().map(|status| status.expires),
+            self.manager.settling_until(&self.table),
+            self.manager.quarantined_until(&self.table),
+        ];
         times.into_iter().flatten().filter(|&at| at > self.now).min()
     }
 }
@@ -314,7 +275,7 @@ impl Locks {
     }
 
     const fn keeps_older_tables(&self) -> bool {
-        self.operator || self.table_losses
+        self.operator || self.table_losses || self.settling
     }
 
     fn drift_ppm(&self) -> u32 {
@@ -348,8 +309,7 @@ impl Locks {
             Phase::Waiting => {
                 calls.extend([Call::TryAcquire, Call::Acquire]);
                 if client.requests_sent > 0 {
-                    calls.push(Call::GiveUp);
-                    calls.extend((!config.is_legacy).then_some(Call::Withdraw));
+                    calls.extend([Call::GiveUp, Call::Withdraw]);
                 }
             }
             Phase::Started(_) => {
@@ -358,7 +318,7 @@ impl Locks {
                 }
                 calls.push(Call::Release);
                 calls.extend(is_job.then_some(Call::RenewFinished));
-                calls.extend((is_job && !config.is_legacy).then_some(Call::ReleaseFinished));
+                calls.extend(is_job.then_some(Call::ReleaseFinished));
             }
             Phase::Finished => calls.push(Call::ReleaseFinished),
             Phase::Gone => {}
@@ -400,8 +360,7 @@ impl Locks {
         client.requests.insert(call, Request { id, term, op, sent_at });
     }
 
-    /// Delivers a client's request to the leader, using the 0.2.0 messages if either side runs that
-    /// release.
+    /// Delivers a client's request to the leader.
     fn transmit(
         &self,
         state: &mut State,
@@ -417,28 +376,13 @@ impl Locks {
         };
         let (term, attempt) = (self.manager_term(term), config.attempt);
         let mut request = LockRequest { term, id: request_id, age_ms, lock: LOCK, attempt, op };
-        if let Leader::Legacy(_) = state.leader {
-            let claim = compat::claim_from_request(&request).filter(|_| term == state.term);
-            let Some(claim) = claim else { return Ok(()) };
-            let result = compat::result_from_state(self.claim(state, index, &claim), &op, id(0));
-            return self.respond(state, request_id, &result);
-        }
         let mut from = Requester::local(id(config.node));
-        if config.is_legacy {
-            (request, from.is_legacy) = (self.via_legacy_claim(state, &request), true);
-        }
         let is_late = !self.holds(state, &state.clients[index]);
         if is_late && matches!(call, Call::RenewFinished | Call::ReleaseFinished) {
             self.coverage.borrow_mut().insert("late report");
         }
         self.mutate(state, &mut from, &mut request);
         self.run_manager(state, Some((from, request)))
-    }
-
-    fn via_legacy_claim(&self, state: &State, request: &LockRequest) -> LockRequest {
-        let claim = compat::claim_from_request(request).expect("0.2.0 has this operation");
-        self.coverage.borrow_mut().insert(legacy_op_kind(&claim.op));
-        compat::request_from_claim(&claim, state.unix_ms()).expect("a claim for the leader")
     }
 
     /// Applies the mutations that concern a request.
@@ -459,34 +403,6 @@ impl Locks {
             }
             _ => {}
         }
-    }
-
-    /// Handles a claim as a leader of 0.2.0 does.
-    fn claim(&self, state: &mut State, client: usize, claim: &LockClaim) -> LockState {
-        let Leader::Legacy(leader) = &mut state.leader else { unreachable!() };
-        let length = state.lease.min(compat::LONGEST_LEASE) + compat::BEYOND_LEASE;
-        let is_grace_over = state.now >= leader.grace_ends_at;
-        leader.grant = leader.grant.filter(|&(.., until)| state.now < until);
-        let own_grant = leader.grant.filter(|&(holder, ..)| holder == client);
-        let token = match (claim.op, own_grant) {
-            (LegacyLockOp::Acquire { .. } | LegacyLockOp::Renew { .. }, Some((_, token, _))) => {
-                token
-            }
-            (LegacyLockOp::Release, Some(_)) => {
-                leader.grant = None;
-                return LockState::Free;
-            }
-            _ if leader.grant.is_some() => return LockState::Free,
-            (LegacyLockOp::Acquire { .. }, _) if is_grace_over => {
-                leader.tokens_issued += 1;
-                (state.term << 19) + leader.tokens_issued
-            }
-            (LegacyLockOp::Renew { token, is_done: false, .. }, _) if !is_grace_over => token,
-            _ => return LockState::Free,
-        };
-        let until = own_grant.map_or(state.now, |(.., until)| until).max(state.now + length);
-        leader.grant = Some((client, token, until));
-        LockState::Granted { token, for_ms: millis(under_drift(length, self.drift_ppm())) }
     }
 
     /// Passes a request or a tick to the lock manager, commits its changes unless replication is
@@ -524,9 +440,9 @@ impl Locks {
                 quorum_round_trip: Duration::ZERO,
                 commit_index: committed,
                 is_stalled: false,
-                legacy_voter: state.has_legacy_voter.then(|| id(OPERATOR)),
+                legacy_voter: None,
             };
-            let Leader::Current(manager) = &mut state.leader else { return Ok(()) };
+            let manager = &mut state.manager;
             if let Some(missed) = missed.take() {
                 self.coverage.borrow_mut().insert("late table");
                 manager.merge(context, &mut replica, &missed);
@@ -566,21 +482,14 @@ impl Locks {
             return Ok(());
         };
         let report = match request.op {
-            LockOp::Renew { report, .. } => report,
-            // The release of 0.2.0 carries no report.
-            LockOp::Release { report } if !self.clients[index].is_legacy => report,
+            LockOp::Renew { report, .. } | LockOp::Release { report } => report,
             _ => None,
         };
         if report.is_some_and(|report| report.outcome == Outcome::Finished) {
             state.token_at_finish.get_or_insert(state.highest_issued_token);
         }
-        let result = match self.clients[index].is_legacy {
-            true => compat::state_from_result(result)
-                .map(|reply| compat::result_from_state(reply, &request.op, crate::setup::id(0))),
-            false => Some(result.clone()),
-        };
         // Any other result can only make the client stop sooner, which it may do at any time.
-        let Some(LockResult::Granted { token, valid_ms, .. }) = result else { return Ok(()) };
+        let LockResult::Granted { token, valid_ms, .. } = *result else { return Ok(()) };
         let grant = (request.sent_at, token, Duration::from_millis(valid_ms.into()));
         if core::mem::take(&mut client.delays_grant) {
             client.delayed_grant = Some(grant);
@@ -628,14 +537,8 @@ impl Locks {
 
     fn send_operator_request(&self, state: &mut State, op: LockOp) -> Result<(), Violation> {
         let (term, request_id) = (self.manager_term(state.term), OPERATOR.into());
-        let mut request =
-            LockRequest { term, id: request_id, age_ms: 0, lock: LOCK, attempt: 0, op };
-        let is_legacy = state.has_legacy_voter && matches!(op, LockOp::Move { .. });
-        if is_legacy {
-            request = self.via_legacy_claim(state, &request);
-        }
-        let from = Requester { is_legacy, ..Requester::local(id(OPERATOR)) };
-        self.run_manager(state, Some((from, request)))
+        let request = LockRequest { term, id: request_id, age_ms: 0, lock: LOCK, attempt: 0, op };
+        self.run_manager(state, Some((Requester::local(id(OPERATOR)), request)))
     }
 
     /// Replaces the leader immediately, which is the worst case, with one that has `count` of the
@@ -673,8 +576,7 @@ impl Locks {
         }
         state.set_flags(state.table.flags());
         let (term, replica) = (self.manager_term(state.term), state.replica());
-        let manager = LockManager::new(state.now, term, self.drift_ppm(), &replica);
-        state.leader = Leader::Current(Box::new(manager));
+        *state.manager = LockManager::new(state.now, term, self.drift_ppm(), &replica);
         self.run_manager(state, None)
     }
 
@@ -735,14 +637,8 @@ impl System for Locks {
             now: START,
             term: 1,
             lease: Duration::from_secs(self.leases.first().copied().unwrap_or(1)),
-            leader: Leader::Current(Box::new(LockManager::new(
-                START,
-                1,
-                self.drift_ppm(),
-                &replica,
-            ))),
+            manager: Box::new(LockManager::new(START, 1, self.drift_ppm(), &replica)),
             deposed: None,
-            has_legacy_voter: false,
             table: Table::default(),
             index: 0,
             committed: Table::default(),
@@ -784,13 +680,8 @@ impl System for Locks {
             }
         }
         let flags = state.committed.flags();
-        if self.legacy {
-            steps.push(Step::ToggleLegacyVoter);
-            let may_vote = |count: &usize| {
-                let is_safe = state.recovered(*count).longest_grant().is_none();
-                (is_safe && !flags.quarantined) || self.is(Mutation::ElectsLegacyOverLongGrant)
-            };
-            steps.extend((0..=state.uncommitted.len()).filter(may_vote).map(Step::ElectLegacy));
+        if self.settling && state.outdated_table.is_some() {
+            steps.push(Step::Settle);
         }
         if self.table_losses {
             let older = [OlderTable::Lagging, OlderTable::Diverged].into_iter();
@@ -844,15 +735,11 @@ impl System for Locks {
                 self.run_manager(state, None)?;
             }
             Step::Elect(count) => self.elect(state, count)?,
-            Step::ElectLegacy(count) => {
-                let table = state.recovered(count);
+            Step::Settle => {
+                let table = state.outdated_table.take().expect("a table should be outdated");
                 Self::reset_table(state, table, !self.is(Mutation::SkipsGracePeriod), false);
-                let grace_ends_at = state.now + SETTLING;
-                state.leader =
-                    Leader::Legacy(LegacyLeader { grace_ends_at, grant: None, tokens_issued: 0 });
-                state.term += 1;
+                self.elect(state, 0)?;
             }
-            Step::ToggleLegacyVoter => state.has_legacy_voter = !state.has_legacy_voter,
             Step::SetLease(seconds) => state.lease = Duration::from_secs(seconds),
             Step::Move(to) => {
                 self.send_operator_request(state, LockOp::Move { to: id(self.clients[to].node) })?;

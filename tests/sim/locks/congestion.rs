@@ -56,7 +56,7 @@ impl Trial {
     }
 
     fn with_default_address(host: usize) -> Self {
-        Self::start(world(None, Mutation::None), host, Work::Address, DEFAULT_TTL)
+        Self::start(world(None), host, Work::Address, DEFAULT_TTL)
     }
 
     fn acquire(&mut self, host: usize, ttl: Ttl) {
@@ -114,12 +114,12 @@ impl Trial {
 }
 
 /// Returns a world with a fixed lease, or else with the automatic one.
-fn world(lease: Option<Nanos>, mutation: Mutation) -> World {
+fn world(lease: Option<Nanos>) -> World {
     let mut options = Options { drift_ppm: 10_000, ..options(1) };
     if let Some(lease) = lease {
         options = Options { lease, shortest_lease: None, heartbeat: lease / 5, ..options };
     }
-    World::new(options, mutation, false)
+    World::new(options, Mutation::None, false)
 }
 
 /// Each holder, and the hosts whose links are congested.
@@ -217,7 +217,7 @@ fn work_is_not_interrupted_within_the_documented_limits() {
             };
             for round_trip in round_trips(limit) {
                 for slow in [LEADER, FOLLOWER] {
-                    let mut trial = Trial::start(world(lease, Mutation::None), FOLLOWER, work, ttl);
+                    let mut trial = Trial::start(world(lease), FOLLOWER, work, ttl);
                     let downtime = trial.congest(&[slow], round_trip, RAMP)
                         + trial.downtime_within(30 * SECOND);
                     let (lease, round_trip) = (lease.map(duration), duration(round_trip));
@@ -252,19 +252,6 @@ fn outages_pauses_and_a_slow_witness_raise_nothing() {
     assert_eq!(trial.ttl_and_bound(), calm);
 }
 
-#[test]
-fn short_ttl_survives_an_upgrade_with_a_long_lease() {
-    for (lease, work, ttl) in [(10, Work::Address, 3), (30, Work::Command(1_350 * MS), 5)] {
-        let world = world(Some(lease * SECOND), Mutation::OlderFirstHost);
-        let mut trial = Trial::start(world, HOLDER, work, fixed_ttl(ttl * SECOND));
-        let stored = trial.cluster.stored_table(FOLLOWER).table.grant(trial.held().lock);
-        assert_eq!(stored.map(|grant| u64::from(grant.bound_ms)), Some(ttl * 1_000));
-        trial.cluster.world.operate(LEADER, Operation::Transfer(FOLLOWER));
-        assert_eq!(trial.downtime_within(40 * SECOND), 0, "with a lease of {lease} s");
-        assert_eq!(trial.cluster.leader(), FOLLOWER);
-    }
-}
-
 fn is_reported_as_lapsing(trial: &Trial) -> bool {
     let table = status(&trial.cluster.world, trial.cluster.leader()).lock_table;
     let service = table.expect("the table should be recovered").services.remove(0);
@@ -273,8 +260,7 @@ fn is_reported_as_lapsing(trial: &Trial) -> bool {
 
 #[test]
 fn lasting_lapse_is_reported_until_the_address_returns() {
-    let mut trial =
-        Trial::start(world(None, Mutation::None), HOLDER, Work::Address, fixed_ttl(3 * SECOND));
+    let mut trial = Trial::start(world(None), HOLDER, Work::Address, fixed_ttl(3 * SECOND));
     assert!(trial.congest(&[HOLDER], SECOND, 0) > 10 * SECOND);
     assert!(is_reported_as_lapsing(&trial));
     trial.congest(&[HOLDER], 0, 0);

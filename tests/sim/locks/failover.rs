@@ -162,8 +162,8 @@ fn leader_is_replaced_promptly_after_outages() {
 }
 
 /// Runs the loss of the first host, which leads and holds an address.
-fn lose_leading_holder(mutation: Mutation, prepare: impl FnOnce(&mut Cluster)) -> Nanos {
-    let mut cluster = Cluster::start(World::new(options(1), mutation, false));
+fn lose_leading_holder(prepare: impl FnOnce(&mut Cluster)) -> Nanos {
+    let mut cluster = Cluster::start(World::new(options(1), Mutation::None, false));
     cluster.run_for(5 * SECOND);
     assert_eq!(cluster.leader(), 0);
     let waiter = cluster.contend_for_address(0, 1);
@@ -172,15 +172,13 @@ fn lose_leading_holder(mutation: Mutation, prepare: impl FnOnce(&mut Cluster)) -
 }
 
 #[test]
-fn ttl_starts_over_after_an_older_leader() {
-    assert!(lose_leading_holder(Mutation::None, |_| {}) <= ADDRESS_TAKEOVER);
-    // The lease less one heartbeat interval, and then the bound that 0.4.0 records.
-    assert!(lose_leading_holder(Mutation::OlderFirstHost, |_| {}) >= (560 + 3_400) * MS);
+fn ttl_runs_on_through_an_election() {
+    assert!(lose_leading_holder(|_| {}) <= ADDRESS_TAKEOVER);
 }
 
 #[test]
 fn ttl_starts_over_if_a_voter_has_restarted_since_its_promise() {
-    let took = lose_leading_holder(Mutation::None, |cluster| {
+    let took = lose_leading_holder(|cluster| {
         cluster.stop_for([2], CrashKind::Killed, 100 * MS);
     });
     assert!(took > 4 * SECOND, "{:?}", duration(took));
@@ -188,7 +186,7 @@ fn ttl_starts_over_if_a_voter_has_restarted_since_its_promise() {
 
 #[test]
 fn election_waits_for_a_voter_that_has_just_booted() {
-    let took = lose_leading_holder(Mutation::None, |cluster| {
+    let took = lose_leading_holder(|cluster| {
         cluster.stop_for([2], CrashKind::Reboot, 0);
         cluster.run_for(2 * SECOND);
     });
