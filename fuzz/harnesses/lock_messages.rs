@@ -3,10 +3,9 @@
 
 use ringrift_wire::{
     Addresses, Batch, Caller, Candidate, Change, Entry, Grant, Health, Invocation, JobKey,
-    JobRequest, LOCK_REVISION, LegacyLockOp, LockClaim, LockName, LockOp, LockReply, LockRequest,
-    LockResponse, LockResult, LockState, Message, Outcome, Payload, Position, Reason,
-    ReplicaHealth, ReplicaStatus, Report, Run, ServiceRequest, TableFlags, TableSync, TableVersion,
-    Transfer, Ttl, UserName,
+    JobRequest, LOCK_REVISION, LockName, LockOp, LockProbe, LockRequest, LockResponse, LockResult,
+    Message, Outcome, Payload, Position, Reason, ReplicaHealth, ReplicaStatus, Report, Run,
+    ServiceRequest, TableFlags, TableSync, TableVersion, Transfer, Ttl, UserName,
 };
 
 use super::bytes::Bytes;
@@ -35,28 +34,7 @@ pub(crate) fn message(bytes: &mut Bytes<'_>, term: u64, store: u64) -> Message {
                 _ => Message::LockRequest(Box::new(request)),
             }
         }
-        4 => {
-            let legacy_op = match bytes.below(4) {
-                0 => LegacyLockOp::Settle,
-                1 => LegacyLockOp::Release,
-                2 => LegacyLockOp::Renew {
-                    token: token(bytes, term),
-                    worked_ms: edge_u64(bytes),
-                    is_done: bytes.bool(),
-                    yields: false,
-                },
-                _ => LegacyLockOp::Acquire {
-                    waited_ms: edge_u64(bytes),
-                    once_within_ms: Some(edge_u32(bytes)),
-                    wait_ms: edge_u32(bytes),
-                    rank: 0,
-                },
-            };
-            Message::LockClaim(LockClaim { term, request_id: id, lock, attempt, op: legacy_op })
-        }
-        5 if bytes.bool() => {
-            Message::LockReply(LockReply { term, request_id: id, state: LockState::Free })
-        }
+        4 => Message::LockProbe(LockProbe::CURRENT),
         5 => Message::LockResponse(LockResponse { term, id, result: result(bytes) }),
         6 => Message::TableSync(TableSync::Query { term }),
         7 => Message::TableSync(TableSync::Fetch { term, position: position(bytes, term) }),
@@ -105,9 +83,7 @@ pub(crate) fn message(bytes: &mut Bytes<'_>, term: u64, store: u64) -> Message {
 /// Returns what a voter with an empty, intact table replies to `message`, if anything.
 pub(crate) fn reply(message: &Message, store: u64) -> Option<Message> {
     let sync = match *message {
-        Message::LockClaim(LockClaim { op: LegacyLockOp::Settle, .. }) => {
-            TableSync::Revision(LOCK_REVISION)
-        }
+        Message::LockProbe(_) => TableSync::Revision(LOCK_REVISION),
         Message::TableSync(TableSync::Query { term }) => {
             let (position, durable, health) = Default::default();
             TableSync::Status(ReplicaStatus { term, store, position, durable, health })

@@ -92,8 +92,7 @@ pub(crate) fn describe(message: &Message) -> Option<String> {
         | Message::Gossip(_)
         | Message::Pull(_)
         | Message::Reachability(_)
-        | Message::LockClaim(_)
-        | Message::LockReply(_) => None,
+        | Message::LockProbe(_) => None,
         Message::LockRequest(_)
         | Message::JobRequest(_)
         | Message::ServiceRequest(_)

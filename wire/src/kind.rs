@@ -129,8 +129,8 @@ kinds! {
      20 TransferRequest  "transfer_request"  Election   Request
      21 TransferReply    "transfer_reply"    Election   Reply
      22 TimeoutNow       "timeout_now"       Election   OneWay
-     23 LockClaim        "lock_claim"        Locks      OneWay
-     24 LockReply        "lock_reply"        Locks      OneWay
+     23 LockProbe        "lock_claim"        Locks      OneWay
+     // Code 24 is reserved.
      25 LockRequest      "lock_request"      Locks      OneWay
      26 LockResponse     "lock_response"     Locks      OneWay
      27 TableSync        "table_sync"        Locks      OneWay

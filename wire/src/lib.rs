@@ -6,7 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `message`, `update`, `voter_set`, `priority`, `bulletin`, `labels` | the messages and their fields |
-//! | `lock`, `lock_table`, `compat` | lock requests, replication of the lock table, and the lock messages of 0.2.0 |
+//! | `lock`, `lock_table` | lock requests, and replication of the lock table |
 //! | `candidate` | what a client of a service reports with each lock request |
 //! | `kind` | the wire code of each message kind |
 //! | `id` | node names and process identities |
@@ -104,7 +104,6 @@
 mod bulletin;
 mod candidate;
 mod codec;
-mod compat;
 mod encoding;
 mod envelope;
 mod error;
@@ -126,7 +125,6 @@ pub use candidate::{
     Addresses, Candidate, Evidence, Health, MAX_ADDRESSES, Marks, Reason, ServiceRequest, Stage,
 };
 pub use codec::{decode, encode, encode_as};
-pub use compat::{LegacyLockOp, LockClaim, LockReply, LockState};
 pub use envelope::{Envelope, OLDEST_VERSION, UPGRADE_NOTICE, VERSION, cluster_tag};
 pub use error::{DecodeError, EncodeError};
 pub use id::{Boot, NodeId, NodeIdError};
@@ -134,7 +132,7 @@ pub use kind::Kind;
 pub use labels::{LabelError, Labels, MAX_LABEL_BYTES, MAX_LABELS, MemberLabels};
 pub use lock::{
     BadLockName, Caller, Invocation, JobRequest, LAST_RANK, LOCK_REVISION, Limit, LockName, LockOp,
-    LockRequest, LockResponse, LockResult, Outcome, Report, Run, Ttl, UserName,
+    LockProbe, LockRequest, LockResponse, LockResult, Outcome, Report, Run, Ttl, UserName,
 };
 pub use lock_table::{
     Batch, Change, Entry, Grant, JobKey, Payload, Position, ReplicaHealth, ReplicaStatus,

@@ -269,6 +269,23 @@ pub struct JobRequest {
     pub request: LockRequest,
 }
 
+/// Asks a node's lock service for a sign of life. The reply is a
+/// [`TableSync::Revision`](crate::TableSync::Revision).
+///
+/// A 1.3.6 node sends no request for a job or a service to a leader that has not answered its probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct LockProbe {
+    /// The sender's [`LOCK_REVISION`].
+    revision: u8,
+    /// The remaining fields carry no information, but 1.3.6 recognizes a probe by them.
+    filler: (u64, LockName, u8, u8),
+}
+
+impl LockProbe {
+    /// The probe that this release sends.
+    pub const CURRENT: Self = Self { revision: LOCK_REVISION, filler: (0, LockName::ANY, 1, 4) };
+}
+
 /// A limit of the lock service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Limit {

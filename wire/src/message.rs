@@ -12,8 +12,8 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::{
-    Boot, Bulletin, JobRequest, LockClaim, LockReply, LockRequest, LockResponse, MemberLabels,
-    NodeId, Priority, ServiceRequest, TableSync, Updates, VoterNotice, VoterSet, VoterSetId,
+    Boot, Bulletin, JobRequest, LockProbe, LockRequest, LockResponse, MemberLabels, NodeId,
+    Priority, ServiceRequest, TableSync, Updates, VoterNotice, VoterSet, VoterSetId,
 };
 
 /// A message from one node to another.
@@ -65,10 +65,8 @@ pub enum Message {
     TransferReply(TransferReply),
     /// Completes a leadership transfer by telling the successor to campaign immediately.
     TimeoutNow(TimeoutNow),
-    /// A lock request of release 0.2.0.
-    LockClaim(LockClaim),
-    /// The reply to a [`LockClaim`].
-    LockReply(LockReply),
+    /// Asks a node's lock service for a sign of life.
+    LockProbe(LockProbe),
     /// Acquires, renews or releases a lock.
     LockRequest(Box<LockRequest>),
     /// The response to a [`LockRequest`].

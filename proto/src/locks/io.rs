@@ -42,8 +42,6 @@ pub struct Requester {
     pub node: NodeId,
     /// `None` for the leader's own clients.
     pub address: Option<SocketAddr>,
-    /// Whether the requester expects a 0.2.0 reply.
-    pub is_legacy: bool,
     /// Whether the node is known to retransmit queued requests. Releases before 0.4.0 do not.
     pub retransmits: bool,
     /// The user behind a request for a job. Releases before 0.4.0 do not send it.
@@ -65,7 +63,6 @@ impl Requester {
         Self {
             node,
             address: None,
-            is_legacy: false,
             retransmits: false,
             caller: None,
             candidate: None,

@@ -5,12 +5,12 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use core::{iter, mem};
 use ringrift_wire::{
-    LockOp, LockReply, LockRequest, LockResponse, LockResult, Message, NodeId, ReplicaStatus,
+    LockOp, LockRequest, LockResponse, LockResult, Message, NodeId, ReplicaStatus,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::anchor::PromiseReports;
-use super::compat::{self, Capability, Releases};
+use super::compat::{Capability, Releases};
 use super::congestion::QuorumLatency;
 use super::io::{CommitStall, LeaderContext, LockStatus, LockTableStatus, Requester, Response};
 use super::manager::LockManager;
@@ -268,8 +268,10 @@ impl Leader {
         outputs: &mut VecDeque<Output>,
     ) -> Vec<LockResponse> {
         let mut local_responses = Vec::new();
-        let mut send =
-            |to, message| outputs.push_back(Output::Send { to: Destination::Address(to), message });
+        let mut send = |address, response| {
+            let message = Message::LockResponse(response);
+            outputs.push_back(Output::Send { to: Destination::Address(address), message });
+        };
 
         for Response { to, id, result, was_queued } in responses {
             let response = LockResponse { term, id, result };
@@ -278,22 +280,15 @@ impl Leader {
                 continue;
             };
 
-            if to.is_legacy {
-                if let Some(state) = compat::state_from_result(&response.result) {
-                    send(address, Message::LockReply(LockReply { term, request_id: id, state }));
-                }
-                continue;
-            }
-
             for delay in REPEAT_DELAYS.into_iter().filter(|_| was_queued) {
                 self.repeats.entry(now + delay).or_default().push((address, response.clone()));
             }
-            send(address, Message::LockResponse(response));
+            send(address, response);
         }
 
         while let Some(due) = self.repeats.first_entry().filter(|entry| *entry.key() <= now) {
             for (address, response) in due.remove() {
-                send(address, Message::LockResponse(response));
+                send(address, response);
             }
         }
 

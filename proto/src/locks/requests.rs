@@ -5,12 +5,12 @@
 
 use core::time::Duration;
 use ringrift_wire::{
-    Caller, Candidate, JobRequest, LAST_RANK, LegacyLockOp, LockName, LockOp, LockRequest,
-    LockResult, LockState, Marks, Message, NodeId, ServiceRequest,
+    Caller, Candidate, JobRequest, LAST_RANK, LockName, LockOp, LockRequest, LockResult, Message,
+    NodeId, ServiceRequest,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::compat::{self, Capability};
+use super::compat::Capability;
 use super::interruptions::Interruptions;
 use super::placement::RecentFailures;
 use super::{MAX_PENDING, MAX_TTL, MAX_WAIT, from_millis, millis};
@@ -288,21 +288,6 @@ impl Requests {
         self.insert(command_id, pending);
     }
 
-    /// Handles the reply of a 0.2.0 `leader` to the request `id`.
-    pub(super) fn on_legacy_reply(
-        &mut self,
-        now: Instant,
-        leader: NodeId,
-        term: u64,
-        id: u64,
-        state: LockState,
-    ) {
-        if let Some(pending) = self.pending.get(&id.wrapping_sub(self.first_id)) {
-            let result = compat::result_from_state(state, &pending.command.op, leader);
-            self.on_response(now, term, id, result);
-        }
-    }
-
     /// Sends the requests that are due to `target`, and fails the commands that have timed out.
     pub(super) fn tick(
         &mut self,
@@ -448,7 +433,7 @@ impl PendingRequest {
     /// Returns the action that sends this request in a format that `target` supports. If there is
     /// none, the error is the result of the command.
     fn transmit(
-        &mut self,
+        &self,
         now: Instant,
         id: u64,
         target: Target,
@@ -519,16 +504,7 @@ impl PendingRequest {
                 Message::ServiceRequest(Box::new(ServiceRequest { candidate, request }))
             }
             (Some(Capability::Table), ..) => Message::LockRequest(Box::new(request)),
-            (Some(Capability::InMemory), ..) => {
-                let claim = compat::claim_from_request(&request).ok_or(unsupported)?;
-                // Version 0.2.0 does not acknowledge a queued claim, so do not retransmit it while
-                // it may be waiting.
-                if let LegacyLockOp::Acquire { wait_ms, .. } = claim.op {
-                    self.send_at = self.send_at + from_millis(wait_ms);
-                }
-                Message::LockClaim(claim)
-            }
-            (Some(Capability::NoLocks), ..) => return Err(unsupported),
+            (Some(_), ..) => return Err(unsupported),
         };
         Ok(Action::Send(message))
     }

@@ -10,7 +10,6 @@ use super::cluster::{Cluster, DEFAULT_TTL, HOLDER, fixed_ttl, status};
 use super::failover::{address_holder, options};
 use crate::host::duration;
 use crate::mutator::Mutation;
-use crate::operator::Operation;
 use crate::options::{MS, Nanos, Options, SECOND};
 use crate::world::World;
 

@@ -2,11 +2,11 @@
 
 use ringrift_wire::{
     Ack, Beacon, Boot, Conflict, Eligibility, Envelope, ForwardedTrigger, Gossip, Heartbeat,
-    HeartbeatReply, LeaderNotice, LegacyLockOp, LockClaim, LockReply, LockState, MemberState,
-    Message, Nack, NodeId, Ping, PingReq, PreVote, PreVoteReply, PreVoteResult, Priority, Pull,
-    Reachability, Refusal, RelayedAck, Release, TimeoutNow, TransferRejection, TransferReply,
-    TransferRequest, Update, Verdict, VoteReply, VoteRequest, Voter, VoterNotice, VoterSet,
-    VoterSetId, VoterSetReply, VoterSetRequest, WorkStop,
+    HeartbeatReply, LeaderNotice, LockProbe, MemberState, Message, Nack, NodeId, Ping, PingReq,
+    PreVote, PreVoteReply, PreVoteResult, Priority, Pull, Reachability, Refusal, RelayedAck,
+    Release, TimeoutNow, TransferRejection, TransferReply, TransferRequest, Update, Verdict,
+    VoteReply, VoteRequest, Voter, VoterNotice, VoterSet, VoterSetId, VoterSetReply,
+    VoterSetRequest, WorkStop,
 };
 use ringrift_wire::{
     Addresses, Bulletin, Caller, Candidate, Health, JobRequest, Labels, MemberLabels, Reason,
@@ -252,29 +252,7 @@ pub(crate) fn samples() -> Vec<(&'static str, Envelope)> {
                 preemption: true,
             }),
         ),
-        (
-            "lock_claim",
-            Message::LockClaim(LockClaim {
-                term: 1_766_000_003,
-                request_id: 0x1122_3344_5566_7788,
-                lock: "nightly".parse().expect("valid name"),
-                attempt: 0x001f_ffff_ffff_fff0,
-                op: LegacyLockOp::Acquire {
-                    waited_ms: 1_500,
-                    once_within_ms: Some(30_000),
-                    wait_ms: 1_000,
-                    rank: 0,
-                },
-            }),
-        ),
-        (
-            "lock_reply",
-            Message::LockReply(LockReply {
-                term: 1_766_000_003,
-                request_id: 0x1122_3344_5566_7788,
-                state: LockState::Held { by: id("cpu2"), token: 1 << 50, since_ms: 90_000 },
-            }),
-        ),
+        ("lock_probe", Message::LockProbe(LockProbe::CURRENT)),
     ];
     let sender = id("hetzner");
     messages

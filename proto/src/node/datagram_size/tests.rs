@@ -144,18 +144,7 @@ fn largest(kind: Kind) -> Message {
         Kind::TimeoutNow => {
             Message::TimeoutNow(wire::TimeoutNow { set, term, successor: name(), preemption: true })
         }
-        Kind::LockClaim => Message::LockClaim(wire::LockClaim {
-            term,
-            request_id,
-            lock: name(),
-            attempt: u64::MAX,
-            op: wire::LegacyLockOp::Move { to: name() },
-        }),
-        Kind::LockReply => Message::LockReply(wire::LockReply {
-            term,
-            request_id,
-            state: wire::LockState::Held { by: name(), token: u64::MAX, since_ms: u64::MAX },
-        }),
+        Kind::LockProbe => Message::LockProbe(wire::LockProbe::CURRENT),
         Kind::LockResponse => Message::LockResponse(wire::LockResponse {
             term,
             id: request_id,

@@ -6,7 +6,6 @@ use ringrift_client::api::{
     ExtendedLockInfo, ExtendedLocksResponse, JobInfo, JobRun, JobsResponse, LockInfo, MemberState,
 };
 use ringrift_proto::locks::{Job, LockCommand};
-use ringrift_proto::node::Refused;
 use ringrift_proto::node::status::{Health, LockStatus, LockTableStatus};
 use ringrift_wire::{JobKey, LockName, LockOp, NodeId, Outcome, Run};
 use serde::Serialize;
