@@ -38,7 +38,7 @@ pub(crate) fn message(bytes: &mut Bytes<'_>, term: u64, store: u64) -> Message {
         5 => Message::LockResponse(LockResponse { term, id, result: result(bytes) }),
         6 => Message::TableSync(TableSync::Query { term }),
         7 => Message::TableSync(TableSync::Fetch { term, position: position(bytes, term) }),
-        12 if bytes.bool() => Message::TableSync(TableSync::Hello),
+        12 if bytes.bool() => Message::TableSync(TableSync::Reserved),
         12 => Message::TableSync(TableSync::Revision(bytes.byte())),
         8 => {
             let healths = [
@@ -210,7 +210,7 @@ fn op(bytes: &mut Bytes<'_>, term: u64) -> LockOp {
         },
         5 => LockOp::Release { report: bytes.bool().then(|| report(bytes)) },
         6 => LockOp::Withdraw,
-        7 => LockOp::Move { to: Forger::name(bytes) },
+        7 => LockOp::Handover { to: Forger::name(bytes) },
         8 => LockOp::Watch { token: token(bytes, term), wait_ms: edge_u32(bytes) },
         9 => LockOp::Break { token: token(bytes, term) },
         10 => LockOp::ForgetJob { user: bytes.bool().then(|| user(bytes)) },

@@ -58,10 +58,7 @@ impl WaitDisplay {
     fn warning(&mut self, waiting: &Waiting) -> Option<String> {
         // These conditions persist until an operator acts, so warn immediately.
         if waiting.has_backed_off()
-            || matches!(
-                waiting.error_code(),
-                Some(ErrorCode::OldLeader | ErrorCode::OldVoter | ErrorCode::Quarantined)
-            )
+            || matches!(waiting.error_code(), Some(ErrorCode::OldVoter | ErrorCode::Quarantined))
         {
             return Some(String::new());
         }

@@ -17,11 +17,8 @@ use core::str::FromStr;
 
 use crate::{NodeId, NodeIdError};
 
-/// The revision of the lock protocol. Releases 0.3.0 to 0.6.0 have revisions 0 to 3. A
-/// request that needs a later one is sent only to a leader that has announced it in
-/// [`TableSync::Revision`].
-///
-/// [`TableSync::Revision`]: crate::TableSync::Revision
+/// The revision of the lock protocol, which a [`LockProbe`] and its reply announce. A 1.3.6 node
+/// uses all features only with a peer that has announced this revision.
 pub const LOCK_REVISION: u8 = 4;
 
 /// The name of a lock, such as `nightly`. It has the same character set and length limit as a
@@ -228,21 +225,21 @@ pub enum LockOp {
     Release { report: Option<Report> },
     /// Stops waiting for the lock, without releasing it.
     Withdraw,
-    /// Asks the holder to yield to a waiter on this node.
-    Move { to: NodeId },
+    /// Never sent. It keeps the later variants at their positions on the wire.
+    Reserved,
     /// Returns the holder as soon as its token differs from `token` (0 for none), or after
     /// `wait_ms`.
     Watch { token: u64, wait_ms: u32 },
     /// Ends the quarantine. It applies to all locks, whichever one the request names.
     EndQuarantine,
-    /// Expires the grant with this token, because its machine is gone. Requires revision 1.
+    /// Expires the grant with this token, because its machine is gone.
     Break { token: u64 },
-    /// Removes the job's history for one user, or for all. Requires revision 1.
+    /// Removes the job's history for one user, or for all.
     ForgetJob { user: Option<UserName> },
-    /// Like `Move`, but a refusal gives its reason. Requires revision 2.
+    /// Asks the holder to yield to a waiter on the node `to`.
     Handover { to: NodeId },
     /// Like `Acquire`, from a client whose last grant arrived too late to be used. The response has
-    /// `yields` set if another client is waiting. Requires revision 4.
+    /// `yields` set if another client is waiting.
     Reacquire { ttl: Ttl, rank: u8, waited_ms: u64, wait_ms: u32 },
 }
 
@@ -262,7 +259,7 @@ pub struct LockRequest {
     pub op: LockOp,
 }
 
-/// A request that starts a job or reports its outcome. Requires revision 1.
+/// A request that starts a job or reports its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct JobRequest {
     pub caller: Caller,
@@ -329,15 +326,15 @@ pub enum LockResult {
     },
     /// The job is to be skipped.
     Done {
-        /// The run that covers this invocation. A 0.2.0 leader does not report it.
+        /// The run that covers this invocation.
         run: Option<Box<Run>>,
         /// The same node has already requested this run.
         repeated: bool,
     },
     /// The invocation is older than the recorded history, so it is unknown whether it has run.
     TooOld,
-    /// The attempt does not hold the lock. In response to `Watch` and `Move`, the lock has no
-    /// holder.
+    /// The attempt does not hold the lock. In response to `Watch` and `Handover`, the lock has
+    /// no holder.
     Free,
     /// The holder is being asked to yield.
     Moving,

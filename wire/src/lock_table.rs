@@ -237,12 +237,11 @@ pub struct Transfer {
     pub payload: Payload,
 }
 
-/// A message between the replicas of the lock table. It is only sent to nodes that are known to
-/// understand it.
+/// A message between the replicas of the lock table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum TableSync {
-    /// The reply to a probe, announcing that this process keeps a lock table.
-    Hello,
+    /// Never sent. It keeps the later variants at their positions on the wire.
+    Reserved,
     /// The leader of this term asks for a [`ReplicaStatus`].
     Query {
         term: u64,
@@ -254,10 +253,11 @@ pub enum TableSync {
         position: Position,
     },
     Transfer(Transfer),
-    /// Replaces `Hello` if the probe asked for the [revision](crate::LOCK_REVISION).
+    /// The reply to a [`LockProbe`](crate::LockProbe), with the sender's
+    /// [revision](crate::LOCK_REVISION).
     Revision(u8),
-    /// Replaces `Status` in reply to the `Query` of a leader with revision 2, if the voter knows
-    /// how long ago it last made a promise to an earlier leadership of that revision.
+    /// Replaces `Status` in reply to a `Query`, if the voter knows how long ago it last made a
+    /// promise to an earlier leadership.
     StatusWithAge {
         status: ReplicaStatus,
         promise_age_ms: u32,

@@ -15,9 +15,6 @@ use std::collections::BTreeMap;
 use super::{LeaderContext, from_millis};
 use crate::time::{Instant, under_drift};
 
-/// The first revision of the lock protocol whose leaders follow rule 13 (anchored deadlines).
-pub(super) const REVISION: u8 = 2;
-
 /// The longest bound that counts from the anchor. A longer one counts from the present, so that
 /// its holder can go on renewing while the leader's quorum is stalled.
 pub(super) const MAX_ANCHORED_MS: u32 = 5_500;

@@ -10,7 +10,6 @@ use ringrift_wire::{
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::compat::Capability;
 use super::interruptions::Interruptions;
 use super::placement::RecentFailures;
 use super::{MAX_PENDING, MAX_TTL, MAX_WAIT, from_millis, millis};
@@ -66,10 +65,6 @@ pub struct LockCommand {
 pub struct Target {
     pub leader: NodeId,
     pub term: u64,
-    /// The leader's lock support, or `None` until its release is known.
-    pub capability: Option<Capability>,
-    /// The leader's revision of the lock protocol, or `None` until it has answered a probe.
-    pub revision: Option<u8>,
     /// Whether this node is known to be the leader now. If not, it is the last known leader.
     /// Requests are sent to it anyway, because after a local network outage that is faster than
     /// waiting to rediscover it.
@@ -100,8 +95,6 @@ pub enum Availability {
 pub enum Failure {
     /// Too many commands are outstanding.
     TooBusy,
-    /// The leader's release does not support the command.
-    Unsupported { leader: NodeId },
     /// The command timed out. `leader` is the current leader, if one is known.
     TimedOut { leader: Option<NodeId> },
 }
@@ -115,7 +108,7 @@ pub type CommandResult = Result<(u64, Option<LockResult>), Failure>;
 pub(super) enum Action {
     /// Send a request to the leader.
     Send(Message),
-    /// Find out which release the leader runs, and whether it can be heard.
+    /// Find out whether the leader can be heard.
     Probe,
     /// Reply to a command.
     Reply { command_id: u64, result: CommandResult },
@@ -258,8 +251,8 @@ impl Requests {
                 (LockOp::Release { report }, LockOp::Release { report: later_report }) => {
                     earlier.reply_deadline.is_none() && (report.is_none() || later_report.is_some())
                 }
-                // Clients of 0.2.0 may reuse an attempt ID. A retransmission of the earlier release
-                // must not free the lock that they acquire next.
+                // A client may reuse an attempt ID. A retransmission of its earlier release must
+                // not free the lock that it acquires next.
                 (LockOp::Release { .. }, LockOp::Acquire { .. }) => true,
                 _ => false,
             };
@@ -359,24 +352,26 @@ impl Requests {
             return true;
         };
 
-        let id = self.first_id.wrapping_add(command_id);
-        let mut transmission = pending.transmit(now, id, target, self.availability);
-        if transmission.is_ok() && pending.command.may_queue() && !target.is_heard(now) {
-            self.held_back.insert(command_id);
-            pending.send_at = now + RETRANSMIT_INTERVAL;
-            transmission = Ok(Action::Probe);
+        if pending.command.term.is_some_and(|client_term| client_term != target.term) {
+            // Only the current leader's term is a reason to end the command.
+            if target.is_current {
+                self.reply(command_id, pending, Ok((target.term, None)));
+            }
+            return !target.is_current;
         }
 
-        match transmission {
-            Ok(Action::Probe) if self.actions.back() == Some(&Action::Probe) => {}
-            Ok(action) => self.actions.push_back(action),
-            // Only the current leader's term or release is a reason to end the command.
-            Err(result) if target.is_current => {
-                self.reply(command_id, pending, result);
-                return false;
+        if pending.command.may_queue() && !target.is_heard(now) {
+            self.held_back.insert(command_id);
+            pending.send_at = now + RETRANSMIT_INTERVAL;
+            if self.actions.back() != Some(&Action::Probe) {
+                self.actions.push_back(Action::Probe);
             }
-            Err(_) => {}
+            return true;
         }
+
+        let id = self.first_id.wrapping_add(command_id);
+        let message = pending.message(now, id, target.term, self.availability);
+        self.actions.push_back(Action::Send(message));
         true
     }
 
@@ -430,83 +425,30 @@ impl PendingRequest {
         self.reply_deadline.map_or(self.send_at, |reply_deadline| reply_deadline.min(self.send_at))
     }
 
-    /// Returns the action that sends this request in a format that `target` supports. If there is
-    /// none, the error is the result of the command.
-    fn transmit(
-        &self,
-        now: Instant,
-        id: u64,
-        target: Target,
-        availability: Availability,
-    ) -> Result<Action, CommandResult> {
-        let Target { leader, term, capability, revision, .. } = target;
+    /// Returns the message that carries this request to the leader of `term`.
+    fn message(&self, now: Instant, id: u64, term: u64, availability: Availability) -> Message {
         let LockCommand { lock, attempt, mut op, caller, candidate, is_late, .. } = self.command;
-        if self.command.term.is_some_and(|client_term| client_term != term) {
-            return Err(Ok((term, None)));
-        }
-
         match &mut op {
             LockOp::Acquire { rank, .. } if availability != Availability::Available => {
                 *rank = LAST_RANK;
             }
             LockOp::Renew { yields, .. } => *yields |= availability == Availability::Drained,
-            &mut LockOp::Move { to } if revision >= Some(2) => op = LockOp::Handover { to },
             _ => {}
         }
 
-        let unsupported = Err(Failure::Unsupported { leader });
-        // A leader of an earlier release treats a service as a plain lock, so express health in its
-        // terms: only healthy candidates wait, and an unhealthy holder yields to any of them.
-        let is_old_leader = revision == Some(0) || capability == Some(Capability::InMemory);
-        if is_old_leader && candidate.is_some_and(|candidate| !candidate.health.is_healthy()) {
-            match &mut op {
-                LockOp::Acquire { .. } => return Err(unsupported),
-                LockOp::Renew { yields, .. } => *yields = true,
-                _ => {}
-            }
-        }
-
-        if is_late
-            && revision >= Some(4)
-            && let LockOp::Acquire { ttl, rank, waited_ms, wait_ms, job: None } = op
-        {
+        if is_late && let LockOp::Acquire { ttl, rank, waited_ms, wait_ms, job: None } = op {
             op = LockOp::Reacquire { ttl, rank, waited_ms, wait_ms };
         }
 
         let age_ms = millis(now.since(self.received_at));
         let request = LockRequest { term, id, age_ms, lock, attempt, op };
-
-        let is_new_op = matches!(op, LockOp::Break { .. } | LockOp::ForgetJob { .. });
-        let needs_revision = is_new_op
-            || matches!(op, LockOp::Move { .. })
-            || is_late
-            || caller.is_some()
-            || candidate.is_some();
-
-        let message = match (capability, revision, caller, candidate) {
-            (None, ..) => return Ok(Action::Probe),
-            (Some(Capability::Table), None, ..) if needs_revision => return Ok(Action::Probe),
-            (Some(Capability::Table), Some(0), ..) if is_new_op => return Err(unsupported),
-            (Some(Capability::Table), Some(1..), Some(caller), _) => {
-                Message::JobRequest(Box::new(JobRequest { caller, request }))
-            }
-            (Some(Capability::Table), Some(revision @ 1..), _, Some(mut candidate)) => {
-                // Clear the marks that the leader could not decode.
-                if revision < 2 || (revision < 3 && candidate.addresses.are_lapsing()) {
-                    candidate.addresses = candidate.addresses.with_unreachable(&[]);
-                }
-                if revision < 3 {
-                    candidate.marks = Marks::default();
-                }
-                if revision < 4 {
-                    candidate.evidence = None;
-                }
+        match (caller, candidate) {
+            (Some(caller), _) => Message::JobRequest(Box::new(JobRequest { caller, request })),
+            (None, Some(candidate)) => {
                 Message::ServiceRequest(Box::new(ServiceRequest { candidate, request }))
             }
-            (Some(Capability::Table), ..) => Message::LockRequest(Box::new(request)),
-            (Some(_), ..) => return Err(unsupported),
-        };
-        Ok(Action::Send(message))
+            (None, None) => Message::LockRequest(Box::new(request)),
+        }
     }
 }
 

@@ -290,7 +290,7 @@ fn queue_order_is_move_then_rank_then_age() {
             LockOp::Acquire { ttl: AUTO_TTL, rank, waited_ms, wait_ms: 60_000, job: None },
         );
     }
-    assert_eq!(leader.call("a", 0, LockOp::Move { to: id("e") }), LockResult::Moving);
+    assert_eq!(leader.call("a", 0, LockOp::Handover { to: id("e") }), LockResult::Moving);
     let mut order = String::new();
     while let Some(holder) = leader.holder() {
         order += &holder;
@@ -352,11 +352,14 @@ fn holder_yields_only_to_a_reachable_waiter() {
         matches!(leader.call("a", 1, op), LockResult::Granted { yields: true, .. })
     };
     leader.call("b", 2, acquire(AUTO_TTL, 60_000));
-    assert_eq!(leader.call("a", 0, LockOp::Move { to: id("b") }), LockResult::Moving);
+    assert_eq!(leader.call("a", 0, LockOp::Handover { to: id("b") }), LockResult::Moving);
     assert!(yields(&mut leader, false));
     leader.manager.set_reachable(id("b"), false);
     assert!(!yields(&mut leader, true));
-    assert!(matches!(leader.call("a", 0, LockOp::Move { to: id("b") }), LockResult::Held { .. }));
+    assert!(matches!(
+        leader.call("a", 0, LockOp::Handover { to: id("b") }),
+        LockResult::Held { .. }
+    ));
     assert_eq!(leader.manager.held(leader.replica.table()).next().unwrap().waiting, []);
     leader.manager.set_reachable(id("b"), true);
     assert!(!yields(&mut leader, false));

@@ -46,7 +46,6 @@ impl Surroundings<'_> {
 
         let last_leader = election.last_leader().map(|hint| LastLeader {
             id: hint.id,
-            nonce: hint.nonce,
             term: hint.term,
             is_current: now < hint.valid_until(),
         });
@@ -225,7 +224,6 @@ fn reply_from(me: NodeId, result: CommandResult) -> Reply {
     Reply::Refused(match result {
         Ok((term, result)) => return Reply::Lock { term, result },
         Err(Failure::TooBusy) => Refused::TooBusy,
-        Err(Failure::Unsupported { leader }) => Refused::LegacyLeader { leader },
         Err(Failure::TimedOut { leader: Some(leader) }) if leader == me => Refused::NotCommitted,
         Err(Failure::TimedOut { leader: Some(leader) }) => Refused::LeaderUnresponsive { leader },
         Err(Failure::TimedOut { leader: None }) => Refused::NoLeader,

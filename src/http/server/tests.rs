@@ -219,7 +219,7 @@ fn lock_move_retries_between_polls() {
             assert!(std::time::Instant::now() < deadline, "the move was not retried");
             thread::yield_now();
         };
-        assert!(matches!(command.op, LockOp::Move { .. }));
+        assert!(matches!(command.op, LockOp::Handover { .. }));
         reply.send(Reply::Lock { term: 7, result: Some(result) }).unwrap();
     }
     let (head, body) = client.receive();

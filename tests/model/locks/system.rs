@@ -217,11 +217,12 @@ const fn op_kind(op: &LockOp) -> &'static str {
         LockOp::Release { report: Some(_) } => "release with a report",
         LockOp::Withdraw => "withdraw",
         LockOp::Reacquire { .. } => "reacquire",
-        LockOp::Move { .. } | LockOp::Handover { .. } => "move",
+        LockOp::Handover { .. } => "move",
         LockOp::Watch { .. } => "watch",
         LockOp::EndQuarantine => "end the quarantine",
         LockOp::Break { .. } => "break",
         LockOp::ForgetJob { .. } => "forget a job",
+        LockOp::Reserved => panic!("no client sends a reserved operation"),
     }
 }
 
@@ -742,7 +743,10 @@ impl System for Locks {
             }
             Step::SetLease(seconds) => state.lease = Duration::from_secs(seconds),
             Step::Move(to) => {
-                self.send_operator_request(state, LockOp::Move { to: id(self.clients[to].node) })?;
+                self.send_operator_request(
+                    state,
+                    LockOp::Handover { to: id(self.clients[to].node) },
+                )?;
             }
             Step::Watch => {
                 let token = state.table.grant(LOCK).map_or(0, |grant| grant.token);

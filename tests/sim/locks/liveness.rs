@@ -388,7 +388,7 @@ fn lock_moves_only_to_live_waiter(trial: &mut Trial) -> Result<(), String> {
             trial.cluster.operate(holder, Operation::Drain);
         } else {
             let to = trial.cluster.world.hosts[host].id;
-            trial.cluster.operate_on_lock(lock_name(LOCK), LockOp::Move { to });
+            trial.cluster.operate_on_lock(lock_name(LOCK), LockOp::Handover { to });
         }
         trial.run_until(trial.few_seconds(), |workload, _| workload.clients[0].was_asked_to_yield)
     };

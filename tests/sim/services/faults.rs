@@ -379,7 +379,7 @@ fn set_service_fault(
                 lock: service.spec.name.parse().expect("invalid lock name"),
                 attempt: 0,
                 term: None,
-                op: LockOp::Move { to: world.hosts[machine.host].id },
+                op: LockOp::Handover { to: world.hosts[machine.host].id },
                 caller: None,
                 candidate: None,
                 is_late: false,

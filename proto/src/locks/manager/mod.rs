@@ -183,12 +183,8 @@ impl LockManager {
                 self.waiters.end_attempt(&request);
                 Decision::Reply(LockResult::Free)
             }
-            LockOp::Move { to } => match self.start_handover(cx, replica, lock, to) {
-                // An earlier release would take any other reason for a success.
-                result @ (LockResult::Moving | LockResult::Free) => Decision::Reply(result),
-                _ => Decision::Reply(self.lock_state(cx, replica.table(), lock)),
-            },
             LockOp::Handover { to } => Decision::Reply(self.start_handover(cx, replica, lock, to)),
+            LockOp::Reserved => return,
             LockOp::EndQuarantine => {
                 self.end_quarantine(cx, replica);
                 Decision::Commit(LockResult::Free)

@@ -33,8 +33,6 @@ impl Node {
         let target = Target {
             leader: "l".parse().unwrap(),
             term: 1,
-            capability: Some(Capability::Table),
-            revision: Some(1),
             is_current: true,
             heard_at: Some(Instant::NEVER),
         };
@@ -134,35 +132,6 @@ fn unavailable_node_delays_jobs_within_their_timeout() {
     }
 }
 
-#[test]
-fn new_messages_go_only_to_a_leader_that_has_announced_them() {
-    let first_action = |revision, op, caller| {
-        let mut node = Node::new();
-        node.target.revision = revision;
-        node.submit(7, op, caller);
-        node.run(1).remove(0)
-    };
-    let (job, break_lock) = (acquire(0, Some(JOB)), LockOp::Break { token: 1 });
-    assert_eq!(first_action(None, job, Some(CALLER)), Action::Probe);
-    assert_eq!(first_action(None, break_lock, None), Action::Probe);
-    assert!(matches!(
-        first_action(None, acquire(0, None), None),
-        Action::Send(Message::LockRequest(_))
-    ));
-    assert!(matches!(
-        first_action(Some(0), job, Some(CALLER)),
-        Action::Send(Message::LockRequest(_))
-    ));
-    assert!(matches!(
-        first_action(Some(1), job, Some(CALLER)),
-        Action::Send(Message::JobRequest(_))
-    ));
-    assert!(matches!(
-        first_action(Some(0), break_lock, None),
-        Action::Reply { result: Err(Failure::Unsupported { .. }), .. }
-    ));
-}
-
 const RENEW: LockOp =
     LockOp::Renew { token: 1, ttl: None, worked_ms: 0, yields: false, report: None };
 
@@ -198,40 +167,6 @@ fn outdated_health_is_not_resent_to_a_new_leader() {
 }
 
 #[test]
-fn unreachable_address_is_sent_only_to_a_leader_that_can_decode_it() {
-    let ips = [[10, 0, 0, 100].into()];
-    let unmarked = ringrift_wire::Addresses::new(&ips).unwrap();
-    let marked = unmarked.with_unreachable(&ips);
-    for (revision, expected) in [(1, unmarked), (2, marked)] {
-        let mut node = Node::new();
-        node.target.revision = Some(revision);
-        let candidate = Some(Candidate { addresses: marked, ..Candidate::default() });
-        let op = acquire(0, None);
-        let command = LockCommand { candidate, ..command(op) };
-        node.requests.submit(node.now, 1, command);
-        let sent = node.run(1);
-        let [Action::Send(Message::ServiceRequest(service))] = &sent[..] else {
-            panic!("{sent:?}")
-        };
-        assert_eq!(service.candidate.addresses, expected);
-    }
-}
-
-#[test]
-fn earlier_leader_sees_health_as_a_drain() {
-    let mut node = Node::new();
-    node.target.revision = Some(0);
-    node.report(1, RENEW, Health::Failing);
-    assert!(matches!(node.sent(1)[0].op, LockOp::Renew { yields: true, .. }));
-    node.run(20);
-    node.report(2, acquire(60_000, None), Health::Failing);
-    let refusal = Err(Failure::Unsupported { leader: node.target.leader });
-    assert_eq!(node.run(1), [Action::Reply { command_id: 2, result: refusal }]);
-    node.report(3, acquire(60_000, None), Health::Passing);
-    assert_eq!(node.sent(1).len(), 1);
-}
-
-#[test]
 fn acquire_is_sent_only_while_the_leader_is_heard() {
     let mut node = Node::new();
     node.target.heard_at = Some(node.now);
@@ -252,22 +187,18 @@ fn acquire_is_sent_only_while_the_leader_is_heard() {
 }
 
 #[test]
-fn evidence_and_lateness_are_sent_only_to_a_leader_that_can_decode_them() {
-    for (revision, is_sent) in [(3, false), (4, true)] {
-        let mut node = Node::new();
-        node.target.revision = Some(revision);
-        let evidence = Some(ringrift_wire::Evidence::default());
-        let command = LockCommand {
-            candidate: Some(Candidate { evidence, ..Candidate::default() }),
-            is_late: true,
-            ..command(acquire(0, None))
-        };
-        node.requests.submit(node.now, 1, command);
-        let sent = node.run(1);
-        let [Action::Send(Message::ServiceRequest(service))] = &sent[..] else {
-            panic!("{sent:?}")
-        };
-        assert_eq!(service.candidate.evidence.is_some(), is_sent);
-        assert_eq!(matches!(service.request.op, LockOp::Reacquire { .. }), is_sent);
-    }
+fn late_client_reacquires() {
+    let mut node = Node::new();
+    let command = LockCommand { is_late: true, ..command(acquire(0, None)) };
+    node.requests.submit(node.now, 1, command);
+    assert!(matches!(node.sent(1)[..], [LockRequest { op: LockOp::Reacquire { .. }, .. }]));
+}
+
+#[test]
+fn job_is_sent_with_its_caller() {
+    let mut node = Node::new();
+    node.submit(7, acquire(0, Some(JOB)), Some(CALLER));
+    let sent = node.run(1);
+    let [Action::Send(Message::JobRequest(job))] = &sent[..] else { panic!("{sent:?}") };
+    assert_eq!(job.caller, CALLER);
 }

@@ -44,26 +44,22 @@ struct Survivor {
 }
 
 impl Survivor {
-    /// `leader_nonce` is the process of `a` that got the promise.
-    fn new(leader_nonce: u64) -> Self {
+    fn new() -> Self {
         let voters =
             ["a", "b", "c"].map(|name| Voter { id: id(name), store: STORE, address: address() });
         let mut promises = PastPromises::default();
         promises.record(PastPromise {
             to: id("a"),
-            nonce: leader_nonce,
+            nonce: NONCE,
             term: TERM - 1,
             made_at: NOW - SECOND,
         });
-        let mut survivor = Self {
+        Self {
             service: LockService::new(NOW, NONCE),
             voters: VoterSet::new(VoterSetId { term: 0, version: 1 }, voters),
             promises,
             lease: None,
-        };
-        survivor.receive("a", TableSync::Revision(LOCK_REVISION));
-        survivor.receive("c", TableSync::Revision(LOCK_REVISION));
-        survivor
+        }
     }
 
     fn receive(&mut self, from: &str, sync: TableSync) {
@@ -105,7 +101,7 @@ fn address() -> SocketAddr {
 
 /// Elects `b`, and returns the anchor that it derives once `c` has reported for `term` from `store`.
 fn anchor_after_report(term: u64, store: u64) -> Option<Instant> {
-    let mut survivor = Survivor::new(NONCE);
+    let mut survivor = Survivor::new();
     survivor.lease = Some(OwnLease {
         term: TERM,
         since: NOW,
@@ -147,9 +143,7 @@ fn age_from_another_vote_store_is_ignored() {
     assert_eq!(anchor_after_report(TERM, STORE + 1), None);
 }
 
-/// The leader may have been rolled back to a release without anchors.
 #[test]
-fn revision_is_not_trusted_after_a_restart() {
-    assert_eq!(reported_age_ms(Survivor::new(NONCE)), Some(1_000));
-    assert_eq!(reported_age_ms(Survivor::new(NONCE + 1)), None);
+fn promise_age_is_reported_to_a_new_leader() {
+    assert_eq!(reported_age_ms(Survivor::new()), Some(1_000));
 }

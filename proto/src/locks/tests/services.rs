@@ -204,10 +204,6 @@ fn nothing_is_handed_over_while_grants_are_blocked() {
         block(&mut leader);
         assert!(!leader.yields(with(Health::Passing), true));
         assert_eq!(leader.call("x", 0, LockOp::Handover { to: id("b") }), reason);
-        assert!(matches!(
-            leader.call("x", 0, LockOp::Move { to: id("b") }),
-            LockResult::Held { .. }
-        ));
     }
 }
 
@@ -263,7 +259,7 @@ fn delayed_request_does_not_restore_earlier_health() {
 #[test]
 fn move_to_a_less_healthy_machine_is_refused() {
     let mut leader = Leader::with_holder();
-    let op = LockOp::Move { to: id("b") };
+    let op = LockOp::Handover { to: id("b") };
     leader.report("b", with(Health::Failing), WAIT);
     assert!(matches!(leader.call("x", 0, op), LockResult::Held { .. }));
     leader.report("b", with(Health::Passing), WAIT);

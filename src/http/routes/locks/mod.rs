@@ -73,7 +73,7 @@ impl Server {
         let command = request::command(lock, attempt, &request, caller, (shared.wall_clock)())?;
         let command = LockCommand { is_late: late, ..command };
         let command = service::describe(command, &request, evidence, shared.info.node)?;
-        if matches!(command.op, LockOp::Move { .. }) {
+        if matches!(command.op, LockOp::Handover { .. }) {
             self.require(self.identify(parts, client, Access::Admin).await, Access::Admin)?;
         }
 
@@ -83,7 +83,7 @@ impl Server {
         // Stays open until the grant is recorded, so that a concurrent withdrawal sees either.
         let open_request = shared.locks.open(lock, attempt, command.op);
         let reply = match command.op {
-            LockOp::Move { .. } => self.move_lock(command).await,
+            LockOp::Handover { .. } => self.move_lock(command).await,
             LockOp::Acquire { .. } => {
                 let series = request::series(&command, &request, arrival.at)?;
                 // Treat a closed connection as a withdrawal only if the request has a timeout. One
@@ -179,7 +179,7 @@ impl Server {
             let reply = self.shared.lock_command(command).await?;
             let target_is_not_waiting = matches!(
                 (&reply.1, command.op),
-                (Some(LockResult::Held { by, .. }), LockOp::Move { to }) if *by != to
+                (Some(LockResult::Held { by, .. }), LockOp::Handover { to }) if *by != to
             );
             if !target_is_not_waiting || Instant::now() >= deadline {
                 return Ok(reply);

@@ -130,7 +130,9 @@ fn operation(
         return Err("`outcome` and `exit_status` require `token` or `ended`".to_owned());
     }
     if let Some(to) = &base.move_to {
-        return Ok(LockOp::Move { to: to.parse().map_err(|error| format!("`move_to`: {error}"))? });
+        return Ok(LockOp::Handover {
+            to: to.parse().map_err(|error| format!("`move_to`: {error}"))?,
+        });
     }
 
     let wait_limit = if request.timeout_seconds.is_some() { MAX_WAIT } else { LEGACY_MAX_WAIT };

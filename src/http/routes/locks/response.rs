@@ -22,7 +22,7 @@ pub(super) fn from_result(
     body.base = LockResponse { lock: lock.to_string(), attempt, term, ..LockResponse::default() };
     body.is_service = command.candidate.is_some();
 
-    if let LockOp::Move { to } = op {
+    if let LockOp::Handover { to } = op {
         return match move_refusal(lock, to, result) {
             Some(refusal) => conflict(&refusal),
             None => HttpResponse::json(StatusCode::OK, &body),
@@ -182,7 +182,6 @@ mod tests {
             (Refused::Held { lock, by: node }, ErrorCode::Held),
             (Refused::NotHeld { lock }, ErrorCode::NotHeld),
             (Refused::NotWaiting { lock, by: node, to: node }, ErrorCode::NotWaiting),
-            (Refused::LegacyLeader { leader: node }, ErrorCode::OldLeader),
             (Refused::LegacyVoter { voter: node }, ErrorCode::OldVoter),
             (Refused::Quarantined { lock, minutes: 1 }, ErrorCode::Quarantined),
             (Refused::TooManyLocks, ErrorCode::TooMany),

@@ -110,9 +110,6 @@ impl Shared {
                 Ok(view) => return Ok(view),
                 Err(error) => format!("sent an invalid response: {error}"),
             },
-            Ok(Ok((StatusCode::NOT_FOUND, _))) => {
-                return Err(Refused::LegacyLeader { leader }.into());
-            }
             Ok(Ok((status, _))) => format!("responded with {status}"),
             Ok(Err(error)) => format!("is unreachable: {error}"),
             Err(_) => "did not respond".to_owned(),
