@@ -177,7 +177,6 @@ fn status(node: &str) -> Status {
         commit_stall: None,
         lagging_voters: Vec::new(),
         stalls: Vec::new(),
-        legacy_candidates_barred_until: None,
         lock_table: Some(LockTableStatus { jobs: table.jobs().clone(), ..Default::default() }),
         ..started
     }

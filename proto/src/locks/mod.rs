@@ -68,7 +68,6 @@
 //! 11. A leader that cannot rule out a 0.2.0 predecessor grants nothing during a grace period after
 //!     the failover, called the *settling period* ([`SETTLING`]). Meanwhile it adopts holders that
 //!     renew in its own term, because they still held their lock when its leadership began.
-//! 12. A voter does not vote for a 0.2.0 candidate while a longer grant may be outstanding.
 //!
 //! # Elections
 //!
@@ -124,7 +123,7 @@ pub use requests::{Availability, CommandResult, Failure, LockCommand};
 pub use rescue::RescueFetch;
 pub use service::{
     Context, Destination, ElectionOutput, Input, LastLeader, LockService, LockServiceStatus,
-    Members, Output, OwnLease, RescueProgress, Screening,
+    Members, Output, OwnLease, RescueProgress,
 };
 pub use table::{Job, Jobs, Table};
 pub use tenures::{CRASH_WINDOW, recovery_time};

@@ -150,12 +150,6 @@ impl Node {
         self.locks.restore_legacy_voters(voters);
     }
 
-    /// Returns until when this node refuses to vote for a voter that runs 0.2.0, because locks with
-    /// a long TTL may still be held.
-    pub(super) fn legacy_candidates_barred_until(&self, now: Instant) -> Option<Instant> {
-        self.locks.legacy_candidates_barred_until(now)
-    }
-
     pub(super) fn accepts_lock_messages_from(&self, sender: Sender) -> bool {
         let is_at_own_addr = sender.trust == Trust::Verified
             || (self.setup().has_key && sender.trust == Trust::Known);

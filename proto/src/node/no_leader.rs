@@ -75,16 +75,6 @@ impl Node {
             return self.no_eligible_voter_reason(now);
         }
 
-        if let Some(until) = self.legacy_candidates_barred_until(now) {
-            return format!(
-                "this voter does not vote for 0.2.0 or an earlier release for another {}, because a \
-                 lock with a long TTL may still be held, and it may not lead itself. To get a leader \
-                 sooner, upgrade {}, or start a voter that runs a later release",
-                format_duration(now.until(until)),
-                format_list(candidates)
-            );
-        }
-
         format!(
             "this voter may not lead, and is waiting for {} to campaign",
             format_list(candidates)

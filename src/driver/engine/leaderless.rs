@@ -39,7 +39,6 @@ struct Situation {
     store_problem: Option<String>,
     promised_to: Option<NodeId>,
     is_campaigning: bool,
-    bars_legacy_candidates: bool,
 }
 
 impl Situation {
@@ -55,7 +54,6 @@ impl Situation {
             store_problem: status.election.store_problem.clone(),
             promised_to: status.promise.map(|promise| promise.to),
             is_campaigning: status.election.in_progress,
-            bars_legacy_candidates: status.legacy_candidates_barred_until.is_some(),
         }
     }
 }

@@ -55,7 +55,7 @@ impl Survivor {
             made_at: NOW - SECOND,
         });
         Self {
-            service: LockService::new(NOW, NONCE),
+            service: LockService::new(NONCE),
             voters: VoterSet::new(VoterSetId { term: 0, version: 1 }, voters),
             promises,
             lease: None,
