@@ -352,7 +352,7 @@ pub fn run(args: &LocksArgs) -> Result<String, Failure> {
 
     let mut all_notes = Vec::from_iter(table.locks.iter().filter_map(stale_note));
     all_notes.extend(summary.stuck_holders().iter().map(stuck_note));
-    all_notes.extend(notes(&table));
+    all_notes.extend(note(&table));
     for note in all_notes {
         writeln!(out, "\n{}", wrap(&note, 0))?;
     }
@@ -446,30 +446,15 @@ pub(super) fn quarantine_note(table: &ExtendedLocksResponse) -> Option<String> {
     ))
 }
 
-/// Returns notes on anything that keeps the leader from granting locks as requested.
-fn notes(table: &ExtendedLocksResponse) -> Vec<String> {
-    let mut notes = Vec::new();
+/// Returns a note on what keeps the leader from granting locks, if anything does.
+fn note(table: &ExtendedLocksResponse) -> Option<String> {
     if let Some(note) = quarantine_note(table) {
-        notes.push(note);
-    } else if let Some(remaining) = table.settling_seconds.map(seconds) {
-        notes.push(format!(
-            "No lock is granted for another {remaining}, because an earlier leader may have left \
-            grants that are not recorded."
-        ));
+        return Some(note);
     }
 
-    if let Some(voter) = &table.limited_by {
-        let long_grants = match table.long_grants_seconds.map(seconds) {
-            Some(remaining) => format!(
-                "Longer grants may be outstanding for another {remaining}: wait for that before you \
-                 roll back another voter."
-            ),
-            None => "All longer grants have expired.".to_owned(),
-        };
-        notes.push(format!(
-            "The voter {voter} runs an earlier release, which limits every TTL to the leader's \
-             lease plus 3 s. {long_grants}"
-        ));
-    }
-    notes
+    let remaining = seconds(table.settling_seconds?);
+    Some(format!(
+        "No lock is granted for another {remaining}, because an earlier leader may have left \
+         grants that are not recorded."
+    ))
 }

@@ -57,9 +57,7 @@ impl WaitDisplay {
     /// from cron.
     fn warning(&mut self, waiting: &Waiting) -> Option<String> {
         // These conditions persist until an operator acts, so warn immediately.
-        if waiting.has_backed_off()
-            || matches!(waiting.error_code(), Some(ErrorCode::OldVoter | ErrorCode::Quarantined))
-        {
+        if waiting.has_backed_off() || waiting.error_code() == Some(ErrorCode::Quarantined) {
             return Some(String::new());
         }
 

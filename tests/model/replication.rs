@@ -262,7 +262,6 @@ impl Cluster {
                 quorum_round_trip: Duration::ZERO,
                 commit_index: leader.replication.committed(quorum, &node.replica),
                 is_stalled: false,
-                legacy_voter: None,
             };
             let mut manager = LockManager::new(state.now, state.term, 0, &node.replica);
             manager.merge(context, &mut node.replica, &missed);

@@ -303,8 +303,8 @@ pub enum LockResult {
         ttl_ms: u32,
         /// The holder should stop its work and release the lock.
         yields: bool,
-        /// A voter that runs 0.2.0, and so limits the TTL.
-        limited_by: Option<NodeId>,
+        /// Always `None`. The field is part of the wire format.
+        reserved: Option<NodeId>,
     },
     /// The request is waiting at the leader, and a final response will follow.
     Queued,
@@ -339,8 +339,8 @@ pub enum LockResult {
     /// The holder is being asked to yield.
     Moving,
     TooMany(Limit),
-    /// The named voter runs a version without locks.
-    LegacyVoter(NodeId),
+    /// Never sent. It keeps the later variants at their positions on the wire.
+    Reserved,
     /// The grant was expired by [`LockOp::Break`].
     Broken,
     /// The lock was not broken, because the node `by` is still a reachable member.

@@ -77,8 +77,6 @@ named_enum! {
         NotLeader = "NOT_LEADER",
         /// The target of a move is not waiting for the lock.
         NotWaiting = "NOT_WAITING",
-        /// A voter runs a release that does not support locks.
-        OldVoter = "OLD_VOTER",
         /// No locks are granted, because the lock table may have lost grants.
         Quarantined = "QUARANTINED",
         /// `http.readers` does not allow this read.

@@ -228,9 +228,6 @@ pub struct ExtendedLockResponse {
     /// runs 0.2.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<f64>,
-    /// With `yours`: a voter that runs 0.2.0, which limits the TTL to the leader's lease plus 3 s.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub limited_by: Option<String>,
     /// With `done`: the run that makes this one unnecessary. Its outcome is `finished` unless
     /// `no_retry` applies. Absent if the node or the leader runs 0.2.0.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -263,12 +260,6 @@ pub struct ExtendedLocksResponse {
     pub quarantine_seconds: Option<f64>,
     /// Why locks are quarantined, as a human-readable clause.
     pub quarantine_cause: Option<String>,
-    /// A voter that runs 0.2.0, which limits every TTL to the leader's lease plus 3 s.
-    pub limited_by: Option<String>,
-    /// The time until the last long grant expires, unless it is renewed. A long grant is one that
-    /// outlasts the time for which a new 0.2.0 leader waits. Such grants are not renewed while
-    /// `limited_by` is set, so a rollback to 0.2.0 waits until this is `None`.
-    pub long_grants_seconds: Option<f64>,
     /// The services, sorted by name, including those that have no holder. Empty if the node or the
     /// leader runs 0.3.0 or earlier.
     #[serde(default)]

@@ -44,11 +44,8 @@ impl Grant {
         let length = duration(base.seconds_left)?;
         let reported_ttl = duration(response.ttl_seconds);
         let ttl = reported_ttl.unwrap_or(length);
-        let limited_by = match reported_ttl {
-            Some(_) => response.limited_by.clone(),
-            // Only a 0.2.0 node omits the TTL.
-            None => Some(config.node.clone()),
-        };
+        // Only a 0.2.0 node omits the TTL.
+        let limited_by = reported_ttl.is_none().then(|| config.node.clone());
 
         let mut grace = config.grace_for(ttl);
         if limited_by.is_some() {

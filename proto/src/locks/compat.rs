@@ -1,21 +1,7 @@
 //! Compatibility with nodes of earlier releases: tracks which release each voter runs.
 
-use core::time::Duration;
 use ringrift_wire::{NodeId, VoterSet};
 use std::collections::BTreeMap;
-
-use crate::time::Instant;
-
-/// A 0.2.0 grant ends this long after the lease of its leader.
-pub const BEYOND_LEASE: Duration = Duration::from_secs(3);
-
-/// The maximum remaining lease that a 0.2.0 leader counts towards the duration of a grant.
-pub const LONGEST_LEASE: Duration = Duration::from_secs(10);
-
-/// Returns the longest grant that a 0.2.0 successor would wait for.
-pub(super) fn longest_grant(now: Instant, lease_end: Instant) -> Duration {
-    now.until(lease_end).min(LONGEST_LEASE) + BEYOND_LEASE
-}
 
 /// The lock support of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -72,23 +58,5 @@ impl Releases {
     pub fn process_with_table(&self, voter: NodeId) -> Option<u64> {
         let &(nonce, capability) = self.0.get(&voter)?;
         (capability == Capability::Table).then_some(nonce)
-    }
-
-    /// Returns whether a voter is known to run an earlier release.
-    #[must_use]
-    pub fn lacks_table(&self, voter: NodeId) -> bool {
-        self.latest(voter).is_some_and(|capability| capability != Capability::Table)
-    }
-
-    /// Returns a voter that is known to run an earlier release.
-    #[must_use]
-    pub fn any_without_table(&self) -> Option<NodeId> {
-        self.0.keys().copied().find(|&voter| self.lacks_table(voter))
-    }
-
-    /// Returns a voter that is known to run a release without locks.
-    #[must_use]
-    pub fn any_without_locks(&self) -> Option<NodeId> {
-        self.0.keys().copied().find(|&voter| self.latest(voter) == Some(Capability::NoLocks))
     }
 }

@@ -31,9 +31,6 @@ pub struct LeaderContext {
     pub commit_index: u64,
     /// Whether a change has been waiting for a majority for too long.
     pub is_stalled: bool,
-    /// A voter that runs an earlier release, if there is one. Grants must then be short enough for
-    /// that voter to take over safely.
-    pub legacy_voter: Option<NodeId>,
 }
 
 /// The origin of a request.
@@ -185,8 +182,6 @@ pub struct LockTableStatus {
     /// No lock is granted before this, because recorded grants may have been lost.
     pub quarantined_until: Option<Instant>,
     pub quarantine_cause: Option<QuarantineCause>,
-    /// A voter that runs an earlier release, and so limits all TTLs.
-    pub legacy_voter: Option<NodeId>,
 }
 
 /// A change to the table, or its recovery, that is waiting for a majority. This is also the case

@@ -209,13 +209,11 @@ impl JobTracker {
     /// Skips an invocation that a recorded run covers, and returns the response to it. Returns
     /// `None` if it should run.
     ///
-    /// Root's runs count for every user, and any other user's runs only for that user. With
-    /// `ignore_users` all runs count, because a 0.2.0 node reports every caller as root.
+    /// Root's runs count for every user, and any other user's runs only for that user.
     pub(super) fn skip_if_done(
         &mut self,
         table: &Table,
         candidate: &PendingInvocation,
-        ignore_users: bool,
     ) -> Option<LockResult> {
         let PendingInvocation { lock, node, attempt, invocation, uid, .. } = *candidate;
         if invocation.force {
@@ -228,7 +226,7 @@ impl JobTracker {
         let matching = table
             .jobs()
             .runs(lock)
-            .filter(|run| ignore_users || users.contains(&run.invocation.user))
+            .filter(|run| users.contains(&run.invocation.user))
             .filter(|run| is_final(run, candidate))
             .filter(|run| self.matches(run, candidate));
 

@@ -69,8 +69,6 @@ pub(super) struct Leader {
 pub(super) struct Shared<'a> {
     pub(super) replica: &'a mut Replica,
     pub(super) releases: &'a Releases,
-    /// A voter that was last seen running an earlier release.
-    pub(super) legacy_voter: Option<NodeId>,
     pub(super) outputs: &'a mut VecDeque<Output>,
 }
 
@@ -176,7 +174,7 @@ impl Leader {
             // A client counts its grant from when it sent the request, so any time spent waiting for
             // the table would otherwise be deducted from the TTL.
             request.age_ms = request.age_ms.saturating_add(millis(cx.now.since(received_at)));
-            match refusal(cx, shared.releases, shared.replica.table(), &request) {
+            match refusal(cx, shared.replica.table(), &request) {
                 Some(result) => {
                     responses.push(Response {
                         to: from,
@@ -194,9 +192,6 @@ impl Leader {
 
         manager.tick(self.manager_context(cx, lease, shared), shared.replica);
         if shared.replica.version() != version_before || missed.is_some() {
-            // Tick again, because the new changes count as committed already if most voters run
-            // 0.2.0.
-            manager.tick(self.manager_context(cx, lease, shared), shared.replica);
             self.replicate(cx, lease, shared);
         }
 
@@ -255,7 +250,6 @@ impl Leader {
             quorum_round_trip: self.quorum_latency.round_trip(),
             commit_index,
             is_stalled,
-            legacy_voter: shared.legacy_voter,
         }
     }
 
@@ -337,12 +331,7 @@ impl Leader {
         mem::replace(&mut self.lagging, lagging) != self.lagging
     }
 
-    pub(super) fn status(
-        &self,
-        cx: &Context<'_>,
-        replica: &Replica,
-        legacy_voter: Option<NodeId>,
-    ) -> LockServiceStatus {
+    pub(super) fn status(&self, cx: &Context<'_>, replica: &Replica) -> LockServiceStatus {
         let Some(manager) = &self.manager else {
             let silent = self.stored_indexes(cx, replica).filter(|(_, index)| index.is_none());
             let stall =
@@ -372,7 +361,6 @@ impl Leader {
                 settling_until: manager.settling_until(table),
                 quarantined_until: manager.quarantined_until(table),
                 quarantine_cause: self.replication.quarantine_cause(),
-                legacy_voter,
             }),
             commit_stall,
             lagging_voters: self.lagging.iter().copied().collect(),
@@ -389,23 +377,10 @@ impl<'a> Shared<'a> {
     }
 }
 
-/// Returns the response to a request that the state of other nodes rules out.
-fn refusal(
-    cx: &Context<'_>,
-    releases: &Releases,
-    table: &Table,
-    request: &LockRequest,
-) -> Option<LockResult> {
-    match request.op {
-        // If a voter without locks were elected, it would not know of any holder.
-        LockOp::Acquire { .. } | LockOp::Reacquire { .. } => {
-            releases.any_without_locks().map(LockResult::LegacyVoter)
-        }
-        LockOp::Break { token } => {
-            let by = table.grant(request.lock).filter(|grant| grant.token == token)?.node;
-            let is_gone = cx.members.is_down(by, cx.now - STALE_AFTER) || cx.members.is_removed(by);
-            (by == cx.me || !is_gone).then_some(LockResult::HolderAlive { by })
-        }
-        _ => None,
-    }
+/// Returns the response to a request to break a lock whose holder is still a live member.
+fn refusal(cx: &Context<'_>, table: &Table, request: &LockRequest) -> Option<LockResult> {
+    let LockOp::Break { token } = request.op else { return None };
+    let by = table.grant(request.lock).filter(|grant| grant.token == token)?.node;
+    let is_gone = cx.members.is_down(by, cx.now - STALE_AFTER) || cx.members.is_removed(by);
+    (by == cx.me || !is_gone).then_some(LockResult::HolderAlive { by })
 }

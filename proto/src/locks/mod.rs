@@ -56,18 +56,12 @@
 //! The client (`ringrift_client`) counts its deadline from when it sent the request, never revives
 //! an attempt that has lapsed, and releases a lock only once its work has stopped.
 //!
-//! # Release 0.2.0
+//! # Incomplete tables
 //!
-//! A 0.2.0 leader records nothing, and assumes that earlier grants end within 3 s of their leader's
-//! lease.
-//!
-//! 10. While a voter runs 0.2.0, deadlines stay within that limit, and the voter counts as having
-//!     stored every change. In return, its replica does not count as intact until a leader has
-//!     brought it up to date. The other voters remember its release across their restarts, so that
-//!     deadlines stay short while it is down.
-//! 11. A leader that cannot rule out a 0.2.0 predecessor grants nothing during a grace period after
-//!     the failover, called the *settling period* ([`SETTLING`]). Meanwhile it adopts holders that
-//!     renew in its own term, because they still held their lock when its leadership began.
+//! 11. A leader that has read fewer than a majority of intact tables cannot rule out unrecorded
+//!     grants. It grants nothing during a grace period after the failover, called the *settling
+//!     period* ([`SETTLING`]). Meanwhile it adopts holders that renew in its own term, because they
+//!     still held their lock when its leadership began.
 //!
 //! # Elections
 //!
@@ -76,9 +70,9 @@
 //! 13. If a bound is short, no deadline lies further than that bound beyond the leader's *anchor*:
 //!     the time at which it sent the latest request that a majority acknowledged.
 //! 14. Each voter tells a new leader how long ago it last made a promise to an earlier leadership,
-//!     provided that it has not restarted since, and that the recipient follows rule 13. If a
-//!     majority reports, short bounds count from the latest of its promises. This does not apply to
-//!     a running job, to a grant under rule 10, or during a settling period or a quarantine.
+//!     provided that it has not restarted since. If a majority reports, short bounds count from the
+//!     latest of its promises. This does not apply to a running job, or during a settling period or
+//!     a quarantine.
 //! 15. A bound is lowered only as far as it still covers every deadline when counted from the
 //!     anchor. While a lock has a waiter, a silent holder's long bound is lowered every few seconds.
 //!
@@ -150,8 +144,9 @@ pub const STALE_AFTER: Duration = Duration::from_secs(15);
 /// The longest that a request may wait at the leader.
 pub const MAX_WAIT: Duration = Duration::from_secs(60);
 
-/// How long the grants of a 0.2.0 leader can outlast its leadership.
-pub const SETTLING: Duration = compat::LONGEST_LEASE.saturating_add(compat::BEYOND_LEASE);
+/// The length of the settling period, in which holders that the table lacks can make themselves
+/// known.
+pub const SETTLING: Duration = Duration::from_secs(13);
 
 /// The maximum number of locks held at the same time.
 pub const MAX_LOCKS: usize = 4_096;

@@ -21,8 +21,8 @@ use crate::time::Instant;
 const MAX_UNANSWERED: u32 = 3;
 
 /// How long recovery waits for more voters, whose replicas might make the settling period
-/// unnecessary. This is short because renewals are blocked meanwhile, and a grant under the 0.2.0
-/// limit expires in less than three seconds.
+/// unnecessary. This is short because renewals are blocked meanwhile, and the shortest TTL is only
+/// two seconds.
 const WAIT_TO_AVOID_SETTLING: Duration = Duration::from_millis(100);
 /// How long recovery waits for more voters if their replicas might make the quarantine unnecessary.
 const WAIT_TO_AVOID_QUARANTINE: Duration = Duration::from_secs(3);
@@ -42,20 +42,10 @@ struct Progress {
     status: Option<(ReplicaStatus, u64)>,
     /// The highest index of this leadership that the voter has stored.
     match_index: u64,
-    /// The nonce of the voter's process that last acknowledged a heartbeat of this leadership.
-    follower_nonce: Option<u64>,
     retry: Retry,
 }
 
 impl Progress {
-    /// Returns whether the voter has run an earlier release during this leadership. Information
-    /// from before the election does not count: the voter may have been upgraded since, and its
-    /// replica would then be considered complete.
-    fn is_legacy(&self, voter: NodeId, releases: &Releases) -> bool {
-        let capability = self.follower_nonce.and_then(|nonce| releases.of_process(voter, nonce));
-        capability.is_some_and(|capability| capability != Capability::Table)
-    }
-
     /// Returns whether the voter has an intact table of version `head` on disk.
     fn has_stored(&self, head: TableVersion) -> bool {
         self.status.is_some_and(|(status, _)| !is_behind(&status, head) && status.durable >= head)
@@ -207,15 +197,6 @@ impl Replication {
         progress.status = Some((status, nonce));
     }
 
-    /// Records that the process `nonce` of a voter has acknowledged a heartbeat of `term`.
-    pub fn on_heartbeat_reply(&mut self, voter: NodeId, nonce: u64, term: u64) {
-        if term >= self.first_term {
-            for (_, progress) in self.voters.iter_mut().filter(|((id, _), _)| *id == voter) {
-                progress.follower_nonce = Some(nonce);
-            }
-        }
-    }
-
     /// Handles a part of the table that was requested for recovery.
     pub fn on_transfer(&mut self, now: Instant, transfer: &Transfer, replica: &mut Replica) {
         if transfer.term < self.first_term {
@@ -322,11 +303,7 @@ impl Replication {
         }
 
         let statuses = self.statuses();
-        let unresponsive = self.voters.iter().filter(|(_, progress)| progress.status.is_none());
-        let legacy_count = unresponsive
-            .filter(|((id, _), progress)| progress.is_legacy(*id, quorum.releases))
-            .count();
-        let responded_count = 1 + statuses.len() + legacy_count;
+        let responded_count = 1 + statuses.len();
         if responded_count < quorum.voters.quorum() {
             return Some(Recovery::default());
         }
@@ -353,10 +330,9 @@ impl Replication {
         // that set, but not every majority of the set that preceded the last voter change.
         let majority = quorum.voters.quorum();
         let may_be_unrecorded = intact_count < majority;
-        // Voters that were rolled back to 0.2.0 do not cause a quarantine: the rollback waits for
-        // long grants to end.
-        let may_be_lost = current_flags.long_grants
-            && intact_count + count(ReplicaHealth::Stale) + legacy_count < majority;
+        // A stale table has everything that its voter acknowledged, so it causes no quarantine.
+        let may_be_lost =
+            current_flags.long_grants && intact_count + count(ReplicaHealth::Stale) < majority;
 
         let wait = if may_be_lost { WAIT_TO_AVOID_QUARANTINE } else { WAIT_TO_AVOID_SETTLING };
         if may_be_unrecorded && responded_count < quorum.voters.len() && now < majority_at + wait {
@@ -406,8 +382,7 @@ impl Replication {
         None
     }
 
-    /// Returns the highest index that a majority of the voters has stored (rules 1 and 10: commits,
-    /// and voters on 0.2.0).
+    /// Returns the highest index that a majority of the voters has stored (rule 1: commits).
     #[must_use]
     pub fn committed(&self, quorum: Quorum<'_>, replica: &Replica) -> u64 {
         let voters = quorum.voters.voters().iter();
@@ -417,16 +392,12 @@ impl Replication {
         indexes.into_iter().nth_back(quorum.voters.quorum() - 1).unwrap_or(0)
     }
 
-    /// Returns the index up to which a voter counts as having stored this leadership's changes.
+    /// Returns the index up to which a voter has stored this leadership's changes.
     fn match_index(&self, voter: &Voter, quorum: Quorum<'_>, replica: &Replica) -> u64 {
         if voter.id == quorum.me {
             return self.own_index(replica.durable());
         }
-        let Some(progress) = self.voters.get(&(voter.id, voter.store)) else { return 0 };
-        if progress.is_legacy(voter.id, quorum.releases) {
-            return replica.version().index;
-        }
-        progress.match_index
+        self.voters.get(&(voter.id, voter.store)).map_or(0, |progress| progress.match_index)
     }
 
     /// Returns the index that a voter's current process has on disk, or `None` if it has not

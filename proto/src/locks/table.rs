@@ -1,11 +1,10 @@
 //! The replicated state: the holder of each lock and the history of each job.
 
-use core::time::Duration;
 use ringrift_wire::{Change, Grant, JobKey, LockName, Outcome, Run, TableFlags, UserName};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{MAX_JOBS, MAX_LOCKS, MAX_RUNS, from_millis};
+use super::{MAX_JOBS, MAX_LOCKS, MAX_RUNS};
 
 /// The history of one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -131,13 +130,6 @@ impl Table {
         &self.jobs
     }
 
-    /// Returns the longest TTL among the grants that a 0.2.0 leader would not wait for.
-    #[must_use]
-    pub fn longest_grant(&self) -> Option<Duration> {
-        let long_grants = self.grants.values().filter(|grant| !grant.is_short);
-        long_grants.map(|grant| from_millis(grant.bound_ms)).max()
-    }
-
     /// Applies a change. One that would exceed a limit is ignored: a leader never makes it, but a
     /// forged datagram might.
     pub fn apply(&mut self, change: &Change) {
@@ -146,7 +138,7 @@ impl Table {
             Change::Grant { lock, grant } => {
                 if self.grants.len() < MAX_LOCKS || self.grants.contains_key(&lock) {
                     Arc::make_mut(&mut self.grants).insert(lock, Arc::new(grant));
-                    self.flags.long_grants |= !grant.is_short;
+                    self.flags.long_grants = true;
                 }
             }
             Change::Release { lock } => {

@@ -46,7 +46,6 @@ impl Leader {
             quorum_round_trip: Duration::ZERO,
             commit_index: 0,
             is_stalled: false,
-            legacy_voter: None,
         };
         let replica = Replica::new(StoredTable::default());
         let manager = LockManager::new(now, 1, 0, &replica);
@@ -259,24 +258,6 @@ fn default_ttl_follows_the_lease_and_is_recorded_first() {
         assert_eq!(expect_granted(&leader.call("a", 1, renew(token))), (token, 15));
         assert_eq!(bound(&leader), if elapsed < 27 { 42_000 } else { 15_000 }, "after {elapsed} s");
     }
-}
-
-#[test]
-fn legacy_voter_limits_ttl_and_long_grants_drain() {
-    let mut leader = Leader::new();
-    let (token, _) = expect_granted(&leader.call("a", 1, acquire(Ttl::Fixed { ms: 20_000 }, 0)));
-    leader.cx.legacy_voter = Some(id("old"));
-    for elapsed in 1..=20 {
-        leader.advance(SECOND);
-        assert_eq!(expect_granted(&leader.call("a", 1, renew(token))), (token, 4));
-        assert_eq!(
-            leader.replica.table().longest_grant().is_some(),
-            elapsed < 16,
-            "after {elapsed} s"
-        );
-    }
-    leader.cx.legacy_voter = None;
-    assert_eq!(expect_granted(&leader.call("a", 1, renew(token))), (token, 20));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use ringrift_wire::{Candidate, Grant, Ttl};
 
 use super::anchor::{MAX_ANCHORED_MS, is_anchored};
 use super::io::{LeaderContext, LockStatus, Requester};
-use super::{MAX_TTL, MIN_TTL, SETTLING, compat, from_millis, millis};
+use super::{MAX_TTL, MIN_TTL, from_millis, millis};
 use crate::time::before_drift;
 
 /// The default TTL without the grace period. It covers an outage of 10 s, a renewal interval and
@@ -77,8 +77,6 @@ pub(super) struct GrantDuration {
     pub(super) required: Duration,
     /// How long a new leader must wait for the deadline of any renewal.
     pub(super) bound_ms: u32,
-    /// Whether the grant is short enough that a 0.2.0 leader would wait for it to expire.
-    pub(super) is_short: bool,
     pub(super) cause: Option<TtlCause>,
 }
 
@@ -117,13 +115,8 @@ impl GrantDuration {
     }
 
     fn of(cx: LeaderContext, ttl: Duration) -> Self {
-        let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
-        let is_short = cx.legacy_voter.is_some();
-        let (length, longest) = match is_short {
-            true => (ttl.min(compat::longest_grant(cx.now, cx.lease_end)), ttl.min(SETTLING)),
-            false => (ttl, ttl),
-        };
-        Self { length, required: length, bound_ms: bound_for(cx, longest), is_short, cause: None }
+        let length = ttl.clamp(MIN_TTL, MAX_TTL);
+        Self { length, required: length, bound_ms: bound_for(cx, length), cause: None }
     }
 }
 

@@ -399,7 +399,6 @@ impl Cluster {
                     state.committed.1
                 },
                 is_stalled: false,
-                legacy_voter: None,
             };
             let manager = state.leader.as_mut().and_then(|leader| leader.manager.as_mut());
             let manager = manager.expect("the table should be recovered");

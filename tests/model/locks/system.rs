@@ -441,7 +441,6 @@ impl Locks {
                 quorum_round_trip: Duration::ZERO,
                 commit_index: committed,
                 is_stalled: false,
-                legacy_voter: None,
             };
             let manager = &mut state.manager;
             if let Some(missed) = missed.take() {

@@ -348,7 +348,7 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
                 valid_ms: 14_700,
                 ttl_ms: 15_000,
                 yields: false,
-                limited_by: None,
+                reserved: None,
             }),
         ),
         ("lock_done", response(LockResult::Done { run: Some(Box::new(run)), repeated: true })),

@@ -92,11 +92,10 @@ impl LockManager {
             return Decision::Holder(grant.token);
         }
 
-        if let Some(job) = &job {
-            let ignore_users = cx.legacy_voter.is_some();
-            if let Some(result) = self.jobs.skip_if_done(replica.table(), job, ignore_users) {
-                return Decision::Commit(result);
-            }
+        if let Some(job) = &job
+            && let Some(result) = self.jobs.skip_if_done(replica.table(), job)
+        {
+            return Decision::Commit(result);
         }
 
         if state != LockResult::Free {
@@ -179,7 +178,7 @@ impl LockManager {
             "rule 6: a grant ends before its lock is granted again"
         );
 
-        let GrantDuration { length, bound_ms, is_short, .. } =
+        let GrantDuration { length, bound_ms, .. } =
             self.duration(cx, replica.table(), request, ttl);
         let grant = Grant {
             node: request.from.node,
@@ -187,7 +186,7 @@ impl LockManager {
             token,
             ttl,
             bound_ms,
-            is_short,
+            is_short: false,
         };
 
         let index = replica.append(cx.term, Change::Grant { lock: request.lock, grant });

@@ -10,8 +10,7 @@
 //!   Such a write is a *checkpoint*.
 //!
 //! A bound of a few seconds is *anchored*: it counts from the [anchor], which is when the leader sent
-//! the latest request that a majority has acknowledged. That is unrelated to [`Grant::is_short`],
-//! which marks the grants that a 0.2.0 leader would wait for.
+//! the latest request that a majority has acknowledged.
 
 use core::time::Duration;
 use ringrift_wire::{Change, Grant, LockName, LockOp, TableFlags, Ttl};
@@ -61,11 +60,6 @@ impl LockManager {
             duration.bound_ms = duration.bound_ms.min(millis(UNCONFIRMED_TTL));
         }
 
-        debug_assert_eq!(
-            duration.is_short,
-            cx.legacy_voter.is_some(),
-            "rule 10: grants are short while a voter runs 0.2.0"
-        );
         duration
     }
 
@@ -82,14 +76,13 @@ impl LockManager {
         let Some(grant) = replica.table().grant(lock) else { return };
         let Some(lease) = self.leases.get_mut(&lock) else { return };
 
-        let needed =
-            Grant { ttl, bound_ms: duration.bound_ms, is_short: duration.is_short, ..grant };
+        let needed = Grant { ttl, bound_ms: duration.bound_ms, is_short: false, ..grant };
         let adjustment = Adjustment { lock, recorded: grant, needed };
         if needed.bound_ms >= grant.bound_ms {
             lease.oversized_since = None;
         }
 
-        if needed.bound_ms > grant.bound_ms || adjustment.lifts_legacy_limit() {
+        if needed.bound_ms > grant.bound_ms {
             raise(cx, replica, lease, adjustment, duration.required);
         } else if needed != grant {
             lower(cx, replica, lease, adjustment, request.grant_length(duration.length));
@@ -136,14 +129,6 @@ struct Adjustment {
     needed: Grant,
 }
 
-impl Adjustment {
-    /// Returns whether deadlines may from now on exceed what a 0.2.0 leader waits for (rule 10:
-    /// voters on 0.2.0).
-    const fn lifts_legacy_limit(self) -> bool {
-        self.recorded.is_short && !self.needed.is_short
-    }
-}
-
 /// Raises the bound. The holder's response waits for the commit only if the previous bound does not
 /// allow a grant of the `required` length.
 fn raise(
@@ -154,16 +139,9 @@ fn raise(
     required: Duration,
 ) {
     let Adjustment { lock, recorded, needed } = adjustment;
-    let grant = Grant {
-        bound_ms: needed.bound_ms.max(recorded.bound_ms),
-        is_short: needed.is_short && recorded.is_short,
-        ..needed
-    };
-    let index = replica.append(cx.term, Change::Grant { lock, grant });
+    let index = replica.append(cx.term, Change::Grant { lock, grant: needed });
 
-    if adjustment.lifts_legacy_limit()
-        || lease.safe_bound_ms(cx, recorded.bound_ms) < millis(required)
-    {
+    if lease.safe_bound_ms(cx, recorded.bound_ms) < millis(required) {
         lease.index = index;
         return;
     }
@@ -185,7 +163,7 @@ fn lower(
 ) {
     let Adjustment { lock, recorded, needed } = adjustment;
     let oversized_since = *lease.oversized_since.get_or_insert(cx.now);
-    let may_be_fluctuation = (recorded.ttl, recorded.is_short) == (needed.ttl, needed.is_short);
+    let may_be_fluctuation = recorded.ttl == needed.ttl;
     if may_be_fluctuation && cx.now < oversized_since + LOWERING_DELAY {
         return;
     }
@@ -249,9 +227,8 @@ fn is_for_job(table: &Table, request: &Request) -> bool {
 
 /// Returns whether a new leader must count the grant's whole bound from its election.
 ///
-/// The record may be incomplete during a settling period or a quarantine, and a 0.2.0 leader knows
-/// no anchor. A job that finished while there was no leader needs the time to report that, or it
-/// would run again.
+/// The record may be incomplete during a settling period or a quarantine. A job that finished
+/// while there was no leader needs the time to report that, or it would run again.
 fn needs_full_bound(table: &Table, lock: LockName, grant: &Grant) -> bool {
     let TableFlags { settling, quarantined, .. } = table.flags();
     settling || quarantined || grant.is_short || table.run_in_progress(lock).is_some()

@@ -156,7 +156,7 @@ impl LockManager {
             valid_ms: millis(under_drift(request.sent_at.until(deadline), self.drift_ppm)),
             ttl_ms: millis(length),
             yields,
-            limited_by: cx.legacy_voter,
+            reserved: None,
         };
         self.respond(&request, result);
     }

@@ -57,9 +57,9 @@ fn doubtful_grants_and_running_jobs_keep_their_full_bound() {
             );
         },
         |leader| {
-            leader.call("a", 1, release(None));
-            leader.cx.legacy_voter = Some(id("old"));
-            leader.call("a", 2, acquire(SHORT, 0));
+            let grant = leader.replica.table().grant(leader.lock).unwrap();
+            let grant = ringrift_wire::Grant { is_short: true, ..grant };
+            leader.replica.append(1, Change::Grant { lock: leader.lock, grant });
         },
         |leader| {
             leader.call("a", 1, release(None));

@@ -21,7 +21,7 @@ fn renew(token: u64) -> LockOp {
 
 fn granted(token: u64) -> LockResult {
     let ttl_ms = TTL_SECONDS as u32 * 1_000;
-    LockResult::Granted { token, valid_ms: ttl_ms, ttl_ms, yields: false, limited_by: None }
+    LockResult::Granted { token, valid_ms: ttl_ms, ttl_ms, yields: false, reserved: None }
 }
 
 fn at(seconds: u64) -> Instant {

@@ -70,9 +70,10 @@ fn classify(lock: LockName, result: &LockResult) -> (LockState, Option<Refused>)
         }
         LockResult::Done { .. } => (LockState::Done, None),
         LockResult::TooOld => (LockState::Done, Some(Refused::TooOld { lock })),
-        // The node never returns `Queued`, and the others answer only admin commands.
+        // The node never returns `Queued` or `Reserved`, and the others answer only admin commands.
         LockResult::Free
         | LockResult::Queued
+        | LockResult::Reserved
         | LockResult::Moving
         | LockResult::CommitsStalled
         | LockResult::Drained
@@ -82,21 +83,17 @@ fn classify(lock: LockName, result: &LockResult) -> (LockState, Option<Refused>)
         LockResult::TooMany(Limit::Locks) => (LockState::Refused, Some(Refused::TooManyLocks)),
         LockResult::TooMany(Limit::Waiters) => (LockState::Refused, Some(Refused::TooManyWaiters)),
         LockResult::TooMany(Limit::Jobs) => (LockState::Refused, Some(Refused::TooManyJobs)),
-        LockResult::LegacyVoter(voter) => {
-            (LockState::Refused, Some(Refused::LegacyVoter { voter }))
-        }
     }
 }
 
 /// Fills in the fields that only some results have.
 fn add_details(body: &mut ExtendedLockResponse, result: LockResult) {
     match result {
-        LockResult::Granted { token, valid_ms, ttl_ms, yields, limited_by } => {
+        LockResult::Granted { token, valid_ms, ttl_ms, yields, .. } => {
             body.base.token = Some(token);
             body.base.seconds_left = Some(seconds(valid_ms.into()));
             body.base.yields = yields;
             body.ttl_seconds = Some(seconds(ttl_ms.into()));
-            body.limited_by = limited_by.map(|voter| voter.to_string());
         }
         LockResult::Held { by, token, since_ms, .. } => {
             body.base.token = Some(token);
@@ -182,7 +179,6 @@ mod tests {
             (Refused::Held { lock, by: node }, ErrorCode::Held),
             (Refused::NotHeld { lock }, ErrorCode::NotHeld),
             (Refused::NotWaiting { lock, by: node, to: node }, ErrorCode::NotWaiting),
-            (Refused::LegacyVoter { voter: node }, ErrorCode::OldVoter),
             (Refused::Quarantined { lock, minutes: 1 }, ErrorCode::Quarantined),
             (Refused::TooManyLocks, ErrorCode::TooMany),
             (Refused::TooOld { lock }, ErrorCode::TooOld),

@@ -192,9 +192,7 @@ fn node_state(context: &RequestContext<'_>, node: NodeId) -> &'static str {
 
 fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
     let table = context.view.lock_table()?;
-    let LockTableStatus { settling_until, quarantined_until, legacy_voter, .. } = *table;
-    let last_long_expiry =
-        unexpired_locks(context).filter(|held| !held.grant.is_short).map(|held| held.expires).max();
+    let LockTableStatus { settling_until, quarantined_until, .. } = *table;
 
     let mut view = ExtendedLocksResponse::default();
     view.leader_id = context.node_id();
@@ -203,18 +201,13 @@ fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
     view.settling_seconds = settling_until.map(|until| context.seconds_until(until));
     view.quarantine_seconds = quarantined_until.map(|until| context.seconds_until(until));
     view.quarantine_cause = table.quarantine_cause.as_ref().map(ToString::to_string);
-    view.limited_by = legacy_voter.map(|voter| voter.to_string());
-    view.long_grants_seconds = last_long_expiry.map(|until| context.seconds_until(until));
     view.services = services::describe_all(context)?;
     Some(view)
 }
 
 fn extended_lock_info(context: &RequestContext<'_>, held: &LockStatus) -> ExtendedLockInfo {
     let mut info = ExtendedLockInfo::from(lock_info(context, held));
-    // Omit the TTL of a short grant, which follows the leader's lease.
-    if !held.grant.is_short {
-        info.ttl_seconds = Some(held.ttl.as_secs_f64());
-    }
+    info.ttl_seconds = Some(held.ttl.as_secs_f64());
     info.renewed_seconds = Some(context.seconds_since(held.renewed_at));
     info.holder_state = Some(node_state(context, held.grant.node).to_owned());
     info.holder_removed = held.holder_removed;
