@@ -11,7 +11,6 @@
 //! | [`config`] | translates legacy configuration keys |
 //! | [`telemetry`] | exports legacy metrics and labels |
 //! | [`store`] | decodes the vote store of the first 0.1.0 release |
-//! | [`peer`] | tracks which processes cannot encrypt their connections |
 //! | [`state`] | the latest comparison with the orchestrator |
 //! | [`http`] | legacy routes and JSON fields |
 //! | [`shadow`] | compares this node with a running orchestrator |
@@ -30,7 +29,6 @@ pub mod config;
 pub mod http;
 pub mod log_targets;
 pub mod names;
-pub mod peer;
 pub mod shadow;
 pub mod state;
 pub mod store;

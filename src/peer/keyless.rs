@@ -1,4 +1,4 @@
-//! The protocol of releases up to 0.2.0, which nodes without a gossip key still use.
+//! The unencrypted protocol, for nodes that have no gossip key or set `gossip.plaintext: send`.
 //!
 //! | request | purpose | protection |
 //! |---|---|---|
@@ -43,16 +43,14 @@ const ORIGIN_HEADER: &str = "Gossip-From";
 /// The version of sealed requests that this release writes, and the latest that it reads.
 const VERSION: u32 = 1;
 
-/// The only field common to all versions of a sealed request. The second 0.1.0 release omits it.
+/// The only field common to all versions of a sealed request.
 #[derive(Deserialize)]
 struct Versioned {
-    #[serde(default)]
     version: u32,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct SealedRequest {
-    #[serde(default)]
     version: u32,
     /// The receiver's boot nonce.
     to: u64,
@@ -133,12 +131,9 @@ impl Peers {
         let sender: NodeId = from.parse().map_err(|_| CommandError::Unauthorized)?;
 
         let status = self.status.load();
-        // A request addressed to this process cannot be an old recording, so its sender need not
-        // have passed the nonce challenge in `compat::peer`.
         let is_accepted = to == status.boot.nonce
             && status.member(sender).is_some_and(|member| member.nonce == Some(process))
-            && (secrets.plaintext() != PlaintextPolicy::Deny
-                || self.legacy_processes.contains(process))
+            && secrets.plaintext() != PlaintextPolicy::Deny
             && self.is_fresh(sequence, process, counter);
         if !is_accepted {
             return Err(CommandError::Unauthorized);

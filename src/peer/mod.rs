@@ -23,9 +23,8 @@
 //!
 //! # Invariants
 //!
-//! 1. With a key and `gossip.plaintext: deny`, commands, reads and forwarded connections use the
-//!    unencrypted protocol only with a process whose authenticated gossip shows an older release.
-//!    No reply on a connection can force such a downgrade.
+//! 1. With a key and `gossip.plaintext: deny`, commands, reads and forwarded connections never use
+//!    the keyless protocol. No reply on a connection can force a downgrade.
 //! 2. A process accepts a handshake at most once, and only if it names this node or none. Only a
 //!    `forward` handshake also names the process. Any other can be replayed after a restart, and a
 //!    gossip handshake to another node, but no data can follow without the ephemeral key.
@@ -62,10 +61,8 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use ringrift_proto::node::Status;
 use ringrift_wire::{Key, KeyId, NodeId};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::UNIX_EPOCH;
 use tokio::sync::watch;
 
-use crate::compat::peer::LegacyProcesses;
 use crate::config::token::Token;
 use crate::config::{Config, PlaintextPolicy};
 use dial::Dialer;
@@ -90,7 +87,6 @@ pub struct Peers {
     secrets: ArcSwap<Secrets>,
     /// The IDs of the gossip keys, which open connections watch.
     key_ids: watch::Sender<Vec<KeyId>>,
-    legacy_processes: LegacyProcesses,
     /// The counter for this process's handshakes and legacy requests.
     counter: AtomicU64,
     /// One set of windows for each [`Sequence`].
@@ -99,8 +95,7 @@ pub struct Peers {
 
 /// A kind of request with its own replay windows.
 ///
-/// Older releases use microsecond timestamps as counters, so a window spans only about a
-/// millisecond of their requests. With shared windows, a burst of proofs could expire a command.
+/// With shared windows, a burst of forwarded connections could expire a command that is in flight.
 #[derive(Clone, Copy, Debug)]
 enum Sequence {
     Handshake,
@@ -118,8 +113,6 @@ impl Peers {
         dialer: Arc<Dialer>,
         token: Option<&Token>,
     ) -> Self {
-        // Older releases require a node's counter to keep increasing across its restarts.
-        let micros = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
         let node = status.load().node;
         Self {
             node,
@@ -128,8 +121,7 @@ impl Peers {
             config,
             status,
             dialer,
-            legacy_processes: LegacyProcesses::default(),
-            counter: AtomicU64::new(u64::try_from(micros).unwrap_or_default()),
+            counter: AtomicU64::default(),
             replay_windows: Mutex::default(),
         }
     }
@@ -145,13 +137,6 @@ impl Peers {
     #[must_use]
     pub const fn dialer(&self) -> &Arc<Dialer> {
         &self.dialer
-    }
-
-    /// Returns the record of processes that run an older release, which the receiver of datagrams
-    /// maintains.
-    #[must_use]
-    pub const fn legacy_processes(&self) -> &LegacyProcesses {
-        &self.legacy_processes
     }
 
     /// Returns whether all gossip must be authenticated with a key.

@@ -31,7 +31,6 @@ pub(super) struct Target {
     pub(super) address: SocketAddr,
     /// The member's boot nonce, once this node has heard from it directly.
     pub(super) process: Option<u64>,
-    is_confirmed_legacy: bool,
 }
 
 /// The outcome of a handshake that was not refused by an authenticated peer.
@@ -58,8 +57,9 @@ impl Peers {
     /// Opens a gossip stream to exactly this address.
     ///
     /// Unlike other connections this one falls back to the legacy protocol whenever the handshake
-    /// is declined: without UDP, a peer's release is unknown until a stream is open. That exposes
-    /// nothing, because the datagrams in the stream are encrypted as they are over UDP.
+    /// is declined, so that a peer with another key or none receives datagrams even without UDP, and
+    /// can report the mismatch. That exposes nothing, because the datagrams in the stream are
+    /// encrypted as they are over UDP.
     ///
     /// # Errors
     /// Fails if the node is unreachable or refuses the connection.
@@ -125,23 +125,16 @@ impl Peers {
         else {
             return Err(io::Error::other("its address is not known yet"));
         };
-
-        // Trust the confirmation only while the member is reachable. A dead process may have been
-        // replaced by an upgraded one whose datagrams an attacker withholds.
-        let is_confirmed_legacy = member.health.is_reachable()
-            && member.nonce.is_some_and(|process| self.legacy_processes.is_confirmed(process));
-        Ok(Target { node, address, process: member.nonce, is_confirmed_legacy })
+        Ok(Target { node, address, process: member.nonce })
     }
 
-    /// Opens an encrypted connection, or returns `None` if the legacy protocol must be used with
-    /// this node.
+    /// Opens an encrypted connection, or returns `None` if this node sends plaintext.
     pub(super) async fn connect_secure(
         &self,
         target: Target,
         purpose: Purpose,
     ) -> io::Result<Option<Channel>> {
-        let plaintext = self.secrets.load().plaintext();
-        if plaintext == PlaintextPolicy::Send || target.is_confirmed_legacy {
+        if self.secrets.load().plaintext() == PlaintextPolicy::Send {
             return Ok(None);
         }
 
@@ -151,16 +144,6 @@ impl Peers {
         let hello = self.hello(Some(target), purpose);
         match self.handshake(stream, target.address, &hello).await? {
             Handshake::Complete(channel) => Ok(Some(channel)),
-            // `Accept` means that the cluster is being switched to encryption. An older node that
-            // still sends plaintext gossip cannot prove its release, so take the 404 at face value.
-            Handshake::Declined(Refusal { status: 404, .. })
-                if plaintext == PlaintextPolicy::Accept =>
-            {
-                Ok(None)
-            }
-            Handshake::Declined(Refusal { status: 404, .. }) => Err(io::Error::other(
-                "it does not support encrypted connections, and its gossip has not confirmed that it runs an older release",
-            )),
             Handshake::Declined(refusal) => Err(io::Error::other(refusal)),
         }
     }

@@ -1,19 +1,13 @@
 //! Tests of request authentication and protocol selection.
 
-use ringrift_proto::time::Instant;
-use ringrift_wire::{Ack, Boot, Envelope, Message};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
 use super::known_hosts::KnownHosts;
 use super::upgrade::parse_request;
 use super::*;
-use crate::compat::peer::Tracker;
 use crate::config::Service;
-use crate::telemetry::fixtures::{self, NOW, VOTERS, id};
-
-/// The boot nonce of every process in the fixtures.
-const BOOT_NONCE: u64 = 42;
+use crate::telemetry::fixtures::{self, VOTERS, id};
 
 fn keys(bytes: &[u8]) -> Vec<Key> {
     bytes.iter().map(|&byte| Key::new([byte; Key::LEN])).collect()
@@ -60,23 +54,6 @@ fn sealed(sender: &Peers, path: &str) -> String {
     sender.seal_request(key, target.unwrap(), path, String::new()).unwrap().0
 }
 
-fn datagram(message: Message) -> Envelope {
-    Envelope { sender: id(VOTERS[1]), boot: Boot { sequence: 1, nonce: BOOT_NONCE }, message }
-}
-
-fn ack(id: u32) -> Envelope {
-    let ack = Ack { request_id: id, digest: 0, beacon: None, updates: Vec::new(), notice: None };
-    datagram(Message::Ack(ack))
-}
-
-/// Delivers a datagram from a legacy process to a node, and returns the ID of the resulting
-/// challenge.
-fn observe_legacy(peers: &Peers) -> (Tracker, u32) {
-    let mut tracker = Tracker::new(peers.legacy_processes().clone());
-    let Some(Message::Ping(ping)) = tracker.observe(NOW, &ack(0)) else { panic!("no challenge") };
-    (tracker, ping.request_id)
-}
-
 #[test]
 fn handshake_is_accepted_once_and_in_any_order() {
     let (sender, receiver) = (follower(&[1], None), leader(&[1], None));
@@ -117,7 +94,7 @@ fn commands_need_both_key_and_admin_token() {
 }
 
 #[test]
-fn legacy_request_needs_legacy_sender_and_is_single_use() {
+fn keyless_request_is_refused_under_deny_and_is_single_use() {
     let (sender, receiver) = (follower(&[1], None), leader(&[1], None));
     let is_accepted = |sealed: &str| receiver.open_legacy_command(sealed.as_bytes()).is_ok();
     let connect = |path: &str| {
@@ -128,7 +105,7 @@ fn legacy_request_needs_legacy_sender_and_is_single_use() {
     let command = sealed(&sender, "/x");
     assert!(!is_accepted(&command));
     assert_eq!(connect("/connect/6379"), 401);
-    observe_legacy(&receiver);
+    receiver.set_keys(&keys(&[1]), PlaintextPolicy::Accept);
     assert!(is_accepted(&command) && !is_accepted(&command));
     assert!(!is_accepted(&sealed(&follower(&[2], None), "/x")) && !is_accepted("step down"));
     assert_eq!((connect("/connect/6379"), connect("/connect/22")), (101, 401));
@@ -138,7 +115,7 @@ fn legacy_request_needs_legacy_sender_and_is_single_use() {
     let mut restarted = fixtures::leader();
     restarted.boot.nonce += 1;
     let restarted = node(restarted, &[1], None);
-    observe_legacy(&restarted);
+    restarted.set_keys(&keys(&[1]), PlaintextPolicy::Accept);
     assert!(restarted.open_legacy_command(sealed(&sender, "/x").as_bytes()).is_err());
 }
 
@@ -151,25 +128,13 @@ fn detects_newer_legacy_request_version() {
     assert_eq!(opened.err(), Some(CommandError::Unsupported));
 }
 
-#[test]
-fn challenges_are_rate_limited() {
-    let (mut tracker, challenge) = observe_legacy(&leader(&[1], None));
-    let mut sends_challenge = |millis: u64, acknowledged| {
-        let now: Instant = NOW + core::time::Duration::from_millis(millis);
-        tracker.observe(now, &ack(acknowledged)).is_some()
-    };
-    assert!(!sends_challenge(100, !challenge) && sends_challenge(300, !challenge));
-    assert!(!sends_challenge(600, challenge) && !sends_challenge(900, !challenge));
-}
-
-/// Returns the paths that a node requests, after `prepare`, from a server that responds with 404,
-/// as an older release or an attacker would.
-async fn requested_paths(prepare: impl FnOnce(&Peers)) -> Vec<String> {
+/// Returns the paths that a node with this policy requests from a server that responds with 404.
+async fn requested_paths(plaintext: PlaintextPolicy) -> Vec<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut status = fixtures::follower();
     status.members.iter_mut().for_each(|member| member.address = listener.local_addr().ok());
     let peers = node(status, &[1], None);
-    prepare(&peers);
+    peers.set_keys(&keys(&[1]), plaintext);
     let mut paths = Vec::new();
     let serve = async {
         loop {
@@ -192,23 +157,8 @@ async fn requested_paths(prepare: impl FnOnce(&Peers)) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn plaintext_requires_confirmed_legacy_process() {
-    assert_eq!(requested_paths(|_| {}).await, ["/peer"]);
-    let replayed = |peers: &Peers| drop(observe_legacy(peers));
-    assert_eq!(requested_paths(replayed).await, ["/peer"]);
-    let live = |peers: &Peers| {
-        let (mut tracker, challenge) = observe_legacy(peers);
-        tracker.observe(NOW, &ack(challenge));
-    };
-    assert_eq!(requested_paths(live).await, ["/connect/1"]);
-}
-
-#[tokio::test]
-async fn protocol_follows_plaintext_policy() {
-    let with_policy = |plaintext| move |peers: &Peers| peers.set_keys(&keys(&[1]), plaintext);
-    assert_eq!(requested_paths(with_policy(PlaintextPolicy::Send)).await, ["/connect/1"]);
-    assert_eq!(
-        requested_paths(with_policy(PlaintextPolicy::Accept)).await,
-        ["/peer", "/connect/1"]
-    );
+async fn protocol_follows_plaintext_policy_and_is_never_downgraded() {
+    assert_eq!(requested_paths(PlaintextPolicy::Send).await, ["/connect/1"]);
+    assert_eq!(requested_paths(PlaintextPolicy::Accept).await, ["/peer"]);
+    assert_eq!(requested_paths(PlaintextPolicy::Deny).await, ["/peer"]);
 }

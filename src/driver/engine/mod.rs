@@ -54,13 +54,12 @@ use tokio::sync::{oneshot, watch};
 use tracing::{debug, info, trace, warn};
 
 use super::Error;
-use crate::compat::peer::{LegacyProcesses, Tracker};
 use crate::config::HealthCheck;
 use crate::config::local_addrs::machine_has;
 use crate::http;
 use crate::net::check;
 use crate::net::encryption::keyring::Keyring;
-use crate::net::encryption::{Encryption, PlaintextPolicy, is_from_legacy_release};
+use crate::net::encryption::{Encryption, PlaintextPolicy};
 use crate::net::peer_names::PeerNames;
 pub use crate::net::transport::DatagramSink;
 use crate::net::udp::{ErrorClass, classify};
@@ -143,7 +142,6 @@ pub struct Engine<M, S, C> {
     sender: SenderId,
     handles: Handles,
     encryption: Encryption,
-    legacy_processes: Tracker,
     buffer: [u8; MAX_DATAGRAM],
     /// Reply channels of pending commands, by command ID.
     replies: BTreeMap<u64, oneshot::Sender<Reply>>,
@@ -206,7 +204,6 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             sender,
             handles,
             encryption,
-            legacy_processes: Tracker::default(),
             buffer: [0; MAX_DATAGRAM],
             replies: BTreeMap::new(),
             lock_replies: BTreeMap::new(),
@@ -231,11 +228,6 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             version_skew: VersionSkew::default(),
             unreadable: UnreadableTracker::default(),
         }
-    }
-
-    /// Records in `processes` which peers run a release without encrypted connections.
-    pub fn track_legacy_processes(&mut self, processes: LegacyProcesses) {
-        self.legacy_processes = Tracker::new(processes);
     }
 
     /// Sets the checks that determine this voter's health, and the switch that pauses them on a worker.
@@ -333,7 +325,6 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     ) -> Result<Envelope, DecodeError> {
         let now = self.clock.now();
         let metrics = &self.handles.metrics;
-        let is_legacy = is_from_legacy_release(datagram);
         let decoded = self
             .encryption
             .decode(datagram, self.sender.cluster_tag)
@@ -350,9 +341,6 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                     self.socket.on_received(now, kind, from, path);
                 }
                 self.unreadable.on_decoded(&self.handles.info, kind, from);
-                if is_legacy && let Some(challenge) = self.legacy_processes.observe(now, envelope) {
-                    self.send(from, challenge);
-                }
             }
             // Expected duplicates must not count as `replayed`, which raises an alert for an
             // attack.

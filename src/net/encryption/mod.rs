@@ -13,8 +13,7 @@
 //!    sent by the supervisor after the node has died, when much newer datagrams have already
 //!    arrived. Its counter is above all others, so it is not mistaken for a replay.
 //! 5. New keys apply from the next datagram. The replay windows are kept.
-//! 6. Every counter has the `SUPPORTS_NOISE` bit set, which the counters of older releases never
-//!    reach.
+//! 6. Every counter has the `SUPPORTS_NOISE` bit set.
 
 pub mod keyring;
 
@@ -43,16 +42,9 @@ pub struct Encryption {
 /// counters take 146,000 years to overflow into the reserved bits.
 const CRASH_RELEASE_BASE: u64 = 1 << 63;
 
-/// Marks the datagrams of a process that supports encrypted connections. Older releases accept any
-/// counter, and the counter is authenticated, so this needs no new format and cannot be stripped.
+/// Tells a 1.3.6 peer that this process supports encrypted connections. Without this bit, that peer
+/// would connect in plaintext despite `gossip.plaintext: deny`.
 const SUPPORTS_NOISE: u64 = 1 << 62;
-
-/// Returns whether an encrypted datagram claims to come from a release without encrypted
-/// connections. The claim holds once [`Encryption::decode`] has accepted the datagram.
-#[must_use]
-pub fn is_from_legacy_release(datagram: &[u8]) -> bool {
-    peek_nonce_and_counter(datagram).is_some_and(|(_, counter)| counter & SUPPORTS_NOISE == 0)
-}
 
 impl Encryption {
     /// Creates the state for these keys. `None` disables encryption.
@@ -215,6 +207,13 @@ mod tests {
         assert!(receive_at(&mut b, &send_from(&mut a)).is_ok());
         let plaintext = send_from(&mut Encryption::default());
         assert!((0..2).all(|_| receive_at(&mut b, &plaintext).is_ok()));
+    }
+
+    #[test]
+    fn counters_announce_encrypted_connections() {
+        let datagram = send_from(&mut node(&[1], PlaintextPolicy::Deny));
+        let (_, counter) = peek_nonce_and_counter(&datagram).unwrap();
+        assert_eq!(counter, 1 << 62 | 1);
     }
 
     #[test]
