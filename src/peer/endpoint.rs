@@ -12,10 +12,10 @@ use ringrift_wire::Key;
 use std::io;
 use tokio::time::timeout;
 
+use super::Channel;
 use super::client::{exchange, send};
 use super::dial::{Proxy, Route, connect, race};
 use super::outbound::connect_as_guest;
-use super::{Channel, Protocol};
 use crate::config::scalar::{node_url, strip_quotes};
 use crate::config::token::{READ_VARIABLE, Token};
 
@@ -72,6 +72,7 @@ impl Endpoint {
     }
 
     /// Encrypts requests with the gossip key, which also authorizes them if reads are restricted.
+    /// Only a node that has the key can then respond.
     #[must_use]
     pub fn with_key(self, key: Option<Key>) -> Self {
         Self { key, ..self }
@@ -88,15 +89,6 @@ impl Endpoint {
     /// # Errors
     /// Fails unless a response with status 200 and at most 16 MiB arrives within [`TIMEOUT`].
     pub async fn status(&self) -> Result<Bytes, String> {
-        self.fetch_status().await.map(|(body, _)| body)
-    }
-
-    /// Like [`Endpoint::status`], but also returns the protocol. Even with a key, that is
-    /// [`Protocol::Legacy`] if the node, or anybody on the path, claims to run an older release.
-    ///
-    /// # Errors
-    /// See [`Endpoint::status`].
-    pub async fn fetch_status(&self) -> Result<(Bytes, Protocol), String> {
         let request = async {
             match &self.route {
                 Route::Direct => self.status_via(None).await,
@@ -115,9 +107,8 @@ impl Endpoint {
         }
     }
 
-    async fn status_via(&self, proxy: Option<&Intercept>) -> Result<(Bytes, Protocol), String> {
+    async fn status_via(&self, proxy: Option<&Intercept>) -> Result<Bytes, String> {
         let channel = self.connect(proxy).await.map_err(|error| error.to_string())?;
-        let protocol = channel.protocol();
         let mut request = get(&self.status);
         if self.key.is_none()
             && let Some(token) = &self.token
@@ -127,7 +118,7 @@ impl Endpoint {
 
         let response = exchange(channel, request, String::new(), MAX_RESPONSE_BYTES).await;
         match response.map_err(|error| error.to_string())? {
-            (StatusCode::OK, body) => Ok((body, protocol)),
+            (StatusCode::OK, body) => Ok(body),
             (StatusCode::UNAUTHORIZED, _) => Err(format!(
                 "it does not allow this machine to read its API: pass the cluster's key with --key-file, add this \
                  machine's address to `http.readers` there, or set {READ_VARIABLE} to its read token"
@@ -137,14 +128,13 @@ impl Endpoint {
     }
 
     async fn connect(&self, proxy: Option<&Intercept>) -> io::Result<Channel> {
-        if let Some(key) = &self.key {
-            let stream = connect(&self.status, proxy).await?;
-            let host = self.status.host().unwrap_or_default();
-            if let Some(channel) = connect_as_guest(stream, host, key).await? {
-                return Ok(channel);
+        let stream = connect(&self.status, proxy).await?;
+        match &self.key {
+            Some(key) => {
+                connect_as_guest(stream, self.status.host().unwrap_or_default(), key).await
             }
+            None => Ok(stream.into()),
         }
-        connect(&self.status, proxy).await.map(Channel::from)
     }
 }
 

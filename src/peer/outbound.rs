@@ -198,13 +198,12 @@ impl Peers {
 }
 
 /// Opens an encrypted connection for reading, on behalf of a process that has the key but is not a
-/// member yet. Returns `None` if the responder claims to run an older release, which cannot be
-/// verified without gossip.
+/// member yet.
 pub(super) async fn connect_as_guest(
     stream: TcpStream,
     host: &str,
     key: &Key,
-) -> io::Result<Option<Channel>> {
+) -> io::Result<Channel> {
     let hello = Hello {
         from: String::new(),
         process: entropy::random_u64()?,
@@ -216,8 +215,7 @@ pub(super) async fn connect_as_guest(
     };
 
     match complete_handshake(stream, host, start(key, noise::UPGRADE.as_bytes(), &hello)?).await? {
-        Handshake::Complete(channel) => Ok(Some(channel)),
-        Handshake::Declined(Refusal { status: 404, .. }) => Ok(None),
+        Handshake::Complete(channel) => Ok(channel),
         Handshake::Declined(refusal) => Err(io::Error::other(refusal)),
     }
 }

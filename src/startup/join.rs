@@ -15,11 +15,10 @@ use std::time::Instant;
 use tracing::{info, warn};
 
 use crate::compat::log_targets;
-use crate::config::{self, ADMIN_GROUP, Env, LoadedConfig, token};
+use crate::config::{self, Env, LoadedConfig, token};
 use crate::exit::Failure;
 use crate::net::encryption::keyring::Keyring;
 use crate::node_client::block_on;
-use crate::peer::Protocol;
 use crate::peer::dial::Proxy;
 use crate::peer::endpoint::Endpoint;
 use crate::store::text_file;
@@ -89,15 +88,7 @@ impl JoinSettings {
         let timeout = if cached.is_some() { REJOIN_TIMEOUT } else { JOIN_TIMEOUT };
         let fetched = block_on(fetch_first(&endpoints, Instant::now() + timeout))?;
         let (status, inherited) = match (fetched, cached) {
-            (Ok((status, _, Protocol::Legacy)), cached) if self.key_file.is_some() => {
-                warn!(target: log_targets::JOIN,
-                    from = status.node_id,
-                    "the node claims to run 0.2.0 or earlier, so its response is unauthenticated; \
-                     ignoring its API access settings"
-                );
-                (status, Inherited::without_authentication(cached.as_ref()))
-            }
-            (Ok((status, inherited, _)), _) => (status, inherited),
+            (Ok(response), _) => response,
             (Err(error), Some(cached)) => {
                 info!(target: log_targets::JOIN, error, "using the configuration cached from the last join");
                 return Ok(cached);
@@ -193,30 +184,14 @@ struct Inherited {
     /// connecting to this node.
     #[serde(default)]
     http: Map<String, Value>,
-    /// Absent before 0.5.0.
     lease_memory: Option<String>,
-}
-
-impl Inherited {
-    /// Returns the settings to use if the response could be forged: those from the last join, or
-    /// else the defaults of `setup`.
-    fn without_authentication(cached: Option<&LoadedConfig>) -> Self {
-        let http = match cached {
-            Some(cached) => cached.config.http.access_keys(),
-            None => Map::from_iter([
-                ("readers".to_owned(), json!(["private"])),
-                ("admin_group".to_owned(), json!(ADMIN_GROUP)),
-            ]),
-        };
-        Self { http, lease_memory: None }
-    }
 }
 
 /// Polls the endpoints in turn until one returns its status or `deadline` passes.
 async fn fetch_first(
     endpoints: &[Endpoint],
     deadline: Instant,
-) -> Result<(StatusResponse, Inherited, Protocol), String> {
+) -> Result<(StatusResponse, Inherited), String> {
     loop {
         let mut errors = Vec::new();
         for endpoint in endpoints {
@@ -233,9 +208,9 @@ async fn fetch_first(
     }
 }
 
-async fn fetch(endpoint: &Endpoint) -> Result<(StatusResponse, Inherited, Protocol), String> {
-    let (body, protocol) = endpoint.fetch_status().await?;
-    Ok((parse_status(&body)?, parse_status(&body)?, protocol))
+async fn fetch(endpoint: &Endpoint) -> Result<(StatusResponse, Inherited), String> {
+    let body = endpoint.status().await?;
+    Ok((parse_status(&body)?, parse_status(&body)?))
 }
 
 fn parse_status<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {

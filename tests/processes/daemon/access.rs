@@ -456,7 +456,7 @@ fn joining_node_inherits_restrictions() {
 }
 
 #[test]
-fn forged_fallback_keeps_restrictions() {
+fn joining_with_a_key_ignores_plaintext_responses() {
     let node = Node::restricted();
     let (net, directory) = (node.0.net(0), node.0.dir.path());
     let mut forged_status = node.0.status(0).0;
@@ -474,7 +474,14 @@ fn forged_fallback_keeps_restrictions() {
     });
     let mut command = program(net);
     command
-        .args(["run", "--node", "late", "--join", "127.0.0.1:9000", "--key-file"])
+        .args([
+            "run",
+            "--node",
+            "late",
+            "--join",
+            &format!("127.0.0.1:9000,{PUBLIC_IP}"),
+            "--key-file",
+        ])
         .arg(directory.join("keys"));
     command
         .args(["--address", &format!("{PRIVATE_IP}:9770"), "--data-dir", "late"])
@@ -485,10 +492,5 @@ fn forged_fallback_keeps_restrictions() {
         let output = program(net).args(["status", "--json", "--url", "127.0.0.1:9770"]).output();
         serde_json::from_slice(&output.ok()?.stdout).ok()
     });
-    assert_eq!(status["http"], json!({ "readers": ["private"], "admin_group": "ringrift-admin" }));
-    assert!(
-        joining_node.log().contains("its response is unauthenticated"),
-        "{}",
-        joining_node.log()
-    );
+    assert_eq!(status["http"], json!({ "readers": ["private"], "admin_group": "daemon" }));
 }
