@@ -34,7 +34,7 @@ pub(crate) fn only_authentic_bytes_are_accepted(bytes: &[u8]) {
     let bytes = bytes.get(..MAX_INPUT).unwrap_or(bytes);
     let node = node();
     let _ = parse_response(bytes);
-    assert!(node.open_legacy_command(bytes).is_err());
+    assert!(node.open_keyless_command(bytes).is_err());
     let purpose = authenticate(&node, bytes);
     assert!(matches!(purpose, None | Some(Purpose::Gossip { .. } | Purpose::ConfirmStream { .. })));
 

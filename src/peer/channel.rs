@@ -13,8 +13,8 @@ use super::secure_stream::SecureStream;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Noise,
-    /// Unencrypted: for nodes without a gossip key, and for releases up to 0.2.0.
-    Legacy,
+    /// Unencrypted: for nodes without a gossip key, or with `gossip.plaintext: send`.
+    Keyless,
 }
 
 /// A byte stream over TCP. Writers must flush, because an encrypted channel buffers.
@@ -65,7 +65,7 @@ impl Channel {
     #[must_use]
     pub const fn protocol(&self) -> Protocol {
         match &self.transport {
-            Transport::Plain { .. } => Protocol::Legacy,
+            Transport::Plain { .. } => Protocol::Keyless,
             Transport::Secure(_) => Protocol::Noise,
         }
     }

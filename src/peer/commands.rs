@@ -73,7 +73,7 @@ impl Peers {
         body: String,
         execution_timeout: Duration,
     ) -> Result<(StatusCode, Bytes), ForwardError> {
-        if self.secrets.load().legacy_keys().is_empty() {
+        if self.secrets.load().sealing_keys().is_empty() {
             let why = "the nodes have neither a gossip key nor an admin token";
             return Err(ForwardError::NotExecuted(why.to_owned()));
         }
@@ -87,7 +87,7 @@ impl Peers {
 
         let send = async {
             let Some(channel) = channel else {
-                return self.forward_command_legacy(target, path, body).await;
+                return self.forward_command_keyless(target, path, body).await;
             };
             let request = Request::post(path).header("host", node.as_str());
             let response = exchange(channel, request, body, MAX_RESPONSE).await;

@@ -31,15 +31,15 @@ pub fn is_peer_request(first_bytes: &[u8]) -> bool {
     })
 }
 
-/// A request that has passed authentication, or needs none: legacy gossip streams are open to
+/// A request that has passed authentication, or needs none: keyless gossip streams are open to
 /// anybody, like the UDP port.
 #[derive(Debug)]
 pub struct Authenticated {
     pub purpose: Purpose,
-    /// The sending node, which is unknown for legacy gossip streams.
+    /// The sending node, which is unknown for keyless gossip streams.
     pub node: Option<NodeId>,
     pub revocation: Revocation,
-    /// `None` in the legacy protocol.
+    /// `None` in the keyless protocol.
     pub(super) responder: Option<Responder>,
 }
 
@@ -93,7 +93,7 @@ impl Peers {
         source: SocketAddr,
     ) -> Result<Authenticated, Refusal> {
         if head.line != noise::PATH {
-            return self.authenticate_legacy(head, source);
+            return self.authenticate_keyless(head, source);
         }
         if head.header("upgrade") != Some(noise::UPGRADE) {
             return Err(Refusal::UPGRADE_REQUIRED);
@@ -132,7 +132,7 @@ impl Peers {
 impl Incoming {
     #[must_use]
     pub const fn protocol(&self) -> Protocol {
-        if self.request.responder.is_some() { Protocol::Noise } else { Protocol::Legacy }
+        if self.request.responder.is_some() { Protocol::Noise } else { Protocol::Keyless }
     }
 
     /// Completes the handshake.

@@ -72,9 +72,9 @@ struct SealedResponse {
     body: String,
 }
 
-/// An authenticated request of the legacy protocol.
+/// An authenticated request of the keyless protocol.
 #[derive(Debug)]
-pub struct LegacyCommand {
+pub struct KeylessCommand {
     pub path: String,
     pub body: String,
     sender: NodeId,
@@ -91,7 +91,7 @@ pub enum CommandError {
     Unsupported,
 }
 
-impl LegacyCommand {
+impl KeylessCommand {
     /// Seals the response to this command.
     ///
     /// # Errors
@@ -107,17 +107,17 @@ impl Peers {
     ///
     /// # Errors
     /// See [`CommandError`].
-    pub fn open_legacy_command(&self, sealed: &[u8]) -> Result<LegacyCommand, CommandError> {
-        self.open_sealed(Sequence::LegacyCommand, sealed)
+    pub fn open_keyless_command(&self, sealed: &[u8]) -> Result<KeylessCommand, CommandError> {
+        self.open_sealed(Sequence::KeylessCommand, sealed)
     }
 
     fn open_sealed(
         &self,
         sequence: Sequence,
         sealed: &[u8],
-    ) -> Result<LegacyCommand, CommandError> {
+    ) -> Result<KeylessCommand, CommandError> {
         let secrets = self.secrets.load();
-        let opened = secrets.legacy_keys().into_iter().find_map(|key| {
+        let opened = secrets.sealing_keys().into_iter().find_map(|key| {
             let versioned = open::<Versioned>(&key, BlobKind::Command, sealed)?;
             Some((versioned, key))
         });
@@ -138,7 +138,7 @@ impl Peers {
         if !is_accepted {
             return Err(CommandError::Unauthorized);
         }
-        Ok(LegacyCommand { path, body, sender, counter, key })
+        Ok(KeylessCommand { path, body, sender, counter, key })
     }
 
     /// Seals a request for `target`, and returns it with its counter.
@@ -163,7 +163,7 @@ impl Peers {
         Ok((seal(key, BlobKind::Command, &request, random_u64)?, request.counter))
     }
 
-    pub(super) async fn forward_command_legacy(
+    pub(super) async fn forward_command_keyless(
         &self,
         target: Target,
         path: &str,
@@ -171,7 +171,7 @@ impl Peers {
     ) -> Result<(StatusCode, Bytes), ForwardError> {
         use ForwardError::{NoResponse, NotExecuted, Unreachable};
 
-        let keys = self.secrets.load().legacy_keys();
+        let keys = self.secrets.load().sealing_keys();
         let Some(key) = keys.first() else {
             return Err(NotExecuted("the nodes have no secret in common".to_owned()));
         };
@@ -206,7 +206,7 @@ impl Peers {
         }
     }
 
-    pub(super) async fn connect_service_legacy(
+    pub(super) async fn connect_service_keyless(
         &self,
         target: Target,
         service: &str,
@@ -214,16 +214,16 @@ impl Peers {
         let stream = Arc::clone(&self.dialer).connect_anywhere(target.address).await?;
         let path = format!("{CONNECT_PATH}{service}");
         let mut headers = upgrade::headers(CONNECT_PROTOCOL);
-        if let Some(key) = self.secrets.load().legacy_keys().first() {
+        if let Some(key) = self.secrets.load().sealing_keys().first() {
             let (proof, _) = self.seal_request(key, target, &path, String::new())?;
             headers += &format!("{PROOF_HEADER}: {proof}\r\n");
         }
 
         let channel = switch_protocols(stream, target.address, &path, &headers).await?;
-        Ok(channel.with_revocation(self.legacy_revocation()))
+        Ok(channel.with_revocation(self.keyless_revocation()))
     }
 
-    pub(super) async fn connect_gossip_legacy(
+    pub(super) async fn connect_gossip_keyless(
         &self,
         to: SocketAddr,
         StreamOrigin { address, nonce }: StreamOrigin,
@@ -232,16 +232,16 @@ impl Peers {
         let headers = format!("{upgrade}{ORIGIN_HEADER}: {address} {nonce:016x}\r\n");
         let stream = self.dialer.connect(to).await?;
         let channel = switch_protocols(stream, to, GOSSIP_PATH, &headers).await?;
-        Ok(channel.with_revocation(self.legacy_revocation()))
+        Ok(channel.with_revocation(self.keyless_revocation()))
     }
 
-    pub(super) fn authenticate_legacy(
+    pub(super) fn authenticate_keyless(
         &self,
         head: &Head<String>,
         source: SocketAddr,
     ) -> Result<Authenticated, Refusal> {
         let path = head.line.as_str();
-        let revocation = self.legacy_revocation();
+        let revocation = self.keyless_revocation();
         if let Some(query) = path.strip_prefix(GOSSIP_PATH).and_then(|rest| rest.strip_prefix('?'))
         {
             let purpose = parse_confirmation(query).ok_or(Refusal::new(404, "Not Found"))?;
@@ -268,7 +268,7 @@ impl Peers {
     /// addresses are trusted.
     fn authenticate_sender(&self, head: &Head<String>, source: SocketAddr) -> Option<NodeId> {
         if let Some(sealed) = head.header(PROOF_HEADER)
-            && let Ok(proof) = self.open_sealed(Sequence::LegacyProof, sealed.as_bytes())
+            && let Ok(proof) = self.open_sealed(Sequence::KeylessProof, sealed.as_bytes())
             && proof.path == head.line
         {
             return Some(proof.sender);

@@ -87,7 +87,7 @@ pub struct Peers {
     secrets: ArcSwap<Secrets>,
     /// The IDs of the gossip keys, which open connections watch.
     key_ids: watch::Sender<Vec<KeyId>>,
-    /// The counter for this process's handshakes and legacy requests.
+    /// The counter for this process's handshakes and keyless requests.
     counter: AtomicU64,
     /// One set of windows for each [`Sequence`].
     replay_windows: Mutex<[ReplayWindows; 3]>,
@@ -99,8 +99,8 @@ pub struct Peers {
 #[derive(Clone, Copy, Debug)]
 enum Sequence {
     Handshake,
-    LegacyCommand,
-    LegacyProof,
+    KeylessCommand,
+    KeylessProof,
 }
 
 impl Peers {
@@ -177,9 +177,9 @@ impl Peers {
         Revocation::new(vec![key], self.key_ids.subscribe())
     }
 
-    /// Returns the revocation of a legacy connection. Any of the current keys may have admitted its
+    /// Returns the revocation of a keyless connection. Any of the current keys may have admitted its
     /// peer, so it depends on them all.
-    fn legacy_revocation(&self) -> Revocation {
+    fn keyless_revocation(&self) -> Revocation {
         let keyring = self.key_ids.subscribe();
         let keys = keyring.borrow().clone();
         Revocation::new(keys, keyring)

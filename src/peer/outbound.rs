@@ -50,13 +50,13 @@ impl Peers {
         let service = service.to_string();
         match self.connect_secure(target, Purpose::Forward { service: service.clone() }).await? {
             Some(channel) => Ok(channel),
-            None => self.connect_service_legacy(target, &service).await,
+            None => self.connect_service_keyless(target, &service).await,
         }
     }
 
     /// Opens a gossip stream to exactly this address.
     ///
-    /// Unlike other connections this one falls back to the legacy protocol whenever the handshake
+    /// Unlike other connections this one falls back to the keyless protocol whenever the handshake
     /// is declined, so that a peer with another key or none receives datagrams even without UDP, and
     /// can report the mismatch. That exposes nothing, because the datagrams in the stream are
     /// encrypted as they are over UDP.
@@ -75,7 +75,7 @@ impl Peers {
                 return Ok(channel);
             }
         }
-        self.connect_gossip_legacy(to, origin).await
+        self.connect_gossip_keyless(to, origin).await
     }
 
     /// Asks the node at `address` whether it opened the gossip stream with this `nonce` to the
@@ -91,7 +91,7 @@ impl Peers {
         to: SocketAddr,
     ) -> io::Result<bool> {
         let stream = timeout(CONFIRM_STEP_TIMEOUT, self.dialer.connect(address)).await??;
-        if protocol == Protocol::Legacy {
+        if protocol == Protocol::Keyless {
             let confirmation = super::keyless::confirm_stream(stream, address, nonce, to);
             return timeout(CONFIRM_STEP_TIMEOUT, confirmation).await?;
         }

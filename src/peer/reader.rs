@@ -55,7 +55,8 @@ impl Reader {
         }
 
         let (channel, host) = self.connect().await.map_err(|error| error.to_string())?;
-        let is_direct = channel.protocol() == Protocol::Legacy && self.peers.dialer.proxy.is_none();
+        let is_direct =
+            channel.protocol() == Protocol::Keyless && self.peers.dialer.proxy.is_none();
         let peer_address = channel.socket().peer_addr();
         let path = path.to_owned();
         let (mut session, mut response) = Session::open(channel, host, &path, max_length).await?;
@@ -88,7 +89,7 @@ impl Reader {
     fn may_reuse(&self, session: &Session) -> bool {
         match session.protocol {
             Protocol::Noise => !session.revocation.is_revoked(),
-            Protocol::Legacy => self.peers.secrets.load().plaintext() == PlaintextPolicy::Send,
+            Protocol::Keyless => self.peers.secrets.load().plaintext() == PlaintextPolicy::Send,
         }
     }
 

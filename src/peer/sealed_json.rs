@@ -1,4 +1,4 @@
-//! JSON values encrypted with a shared key, as Base64 text. Join requests and the legacy protocol
+//! JSON values encrypted with a shared key, as Base64 text. Join requests and the keyless protocol
 //! use this format.
 
 use base64::Engine as _;

@@ -67,8 +67,8 @@ impl Secrets {
         prologue
     }
 
-    /// Returns the keys of the legacy protocol, which prefers the token to the gossip keys.
-    pub(super) fn legacy_keys(&self) -> Vec<Key> {
+    /// Returns the keys that seal keyless requests: the admin token's, or else the gossip keys.
+    pub(super) fn sealing_keys(&self) -> Vec<Key> {
         match self.token_digest {
             Some(digest) => vec![Key::new(digest)],
             None => self.gossip_keys.clone(),

@@ -50,7 +50,7 @@ fn status_of(receiver: &Peers, request: &str) -> u16 {
 }
 
 fn sealed(sender: &Peers, path: &str) -> String {
-    let (key, target) = (&sender.secrets.load().legacy_keys()[0], sender.target(id(VOTERS[0])));
+    let (key, target) = (&sender.secrets.load().sealing_keys()[0], sender.target(id(VOTERS[0])));
     sender.seal_request(key, target.unwrap(), path, String::new()).unwrap().0
 }
 
@@ -96,7 +96,7 @@ fn commands_need_both_key_and_admin_token() {
 #[test]
 fn keyless_request_is_refused_under_deny_and_is_single_use() {
     let (sender, receiver) = (follower(&[1], None), leader(&[1], None));
-    let is_accepted = |sealed: &str| receiver.open_legacy_command(sealed.as_bytes()).is_ok();
+    let is_accepted = |sealed: &str| receiver.open_keyless_command(sealed.as_bytes()).is_ok();
     let connect = |path: &str| {
         let headers =
             format!("Upgrade: ringrift-connect/1\r\nRingrift-Proof: {}", sealed(&sender, path));
@@ -116,15 +116,15 @@ fn keyless_request_is_refused_under_deny_and_is_single_use() {
     restarted.boot.nonce += 1;
     let restarted = node(restarted, &[1], None);
     restarted.set_keys(&keys(&[1]), PlaintextPolicy::Accept);
-    assert!(restarted.open_legacy_command(sealed(&sender, "/x").as_bytes()).is_err());
+    assert!(restarted.open_keyless_command(sealed(&sender, "/x").as_bytes()).is_err());
 }
 
 #[test]
-fn detects_newer_legacy_request_version() {
+fn detects_newer_keyless_request_version() {
     let newer_request = serde_json::json!({ "version": 2, "orders": [1, 2] });
     let kind = ringrift_wire::BlobKind::Command;
     let sealed = sealed_json::seal(&keys(&[1])[0], kind, &newer_request, || Ok(7)).unwrap();
-    let opened = leader(&[1], None).open_legacy_command(sealed.as_bytes());
+    let opened = leader(&[1], None).open_keyless_command(sealed.as_bytes());
     assert_eq!(opened.err(), Some(CommandError::Unsupported));
 }
 

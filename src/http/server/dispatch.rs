@@ -226,7 +226,7 @@ impl Server {
 
         match action {
             Action::Lock => return self.lock(parts, &body, client).await,
-            Action::Forwarded => return self.legacy_command(&body).await,
+            Action::Forwarded => return self.keyless_command(&body).await,
             Action::Join => return self.admit(&body, client.addrs.peer.ip()).await,
             Action::Trigger
             | Action::Command(_)

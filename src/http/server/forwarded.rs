@@ -145,10 +145,13 @@ impl Server {
         }
     }
 
-    /// Serves `POST /command`, which is used by earlier releases and by nodes without a gossip key.
-    pub(super) async fn legacy_command(&self, sealed: &[u8]) -> Result<HttpResponse, HttpResponse> {
+    /// Serves `POST /command`, the keyless protocol's route for commands.
+    pub(super) async fn keyless_command(
+        &self,
+        sealed: &[u8],
+    ) -> Result<HttpResponse, HttpResponse> {
         let command =
-            self.shared.peers.open_legacy_command(sealed).map_err(|error| match error {
+            self.shared.peers.open_keyless_command(sealed).map_err(|error| match error {
                 CommandError::Unauthorized => admission::unauthorized(
                     ErrorCode::Unauthorized,
                     "this endpoint is only for nodes that share a gossip key or an admin token",

@@ -16,7 +16,7 @@
 //!    retransmitted.
 //! 3. Outbound, inbound and unverified streams have separate limits, so unauthenticated peers can
 //!    neither block dialling nor exhaust file descriptors.
-//! 4. Anybody can confirm a legacy stream, or replay a handshake. An inbound stream therefore proves
+//! 4. Anybody can confirm a keyless stream, or replay a handshake. An inbound stream therefore proves
 //!    the key only with an encrypted confirmation or a valid datagram, and is closed if it does not.
 //! 5. A stream is closed when its key is removed. Its initiator has replaced it by then, because a
 //!    rotation first demotes that key.
