@@ -43,8 +43,7 @@ use arc_swap::ArcSwap;
 use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_wire::{
-    Boot, DecodeError, Envelope, Kind, MAX_DATAGRAM, Message, NodeId, UPGRADE_NOTICE, encode,
-    encode_as,
+    Boot, DecodeError, Envelope, MAX_DATAGRAM, Message, NodeId, encode, encode_as,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -325,10 +324,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     ) -> Result<Envelope, DecodeError> {
         let now = self.clock.now();
         let metrics = &self.handles.metrics;
-        let decoded = self
-            .encryption
-            .decode(datagram, self.sender.cluster_tag)
-            .map_err(DecodeError::or_legacy_version);
+        let decoded = self.encryption.decode(datagram, self.sender.cluster_tag);
 
         match &decoded {
             Ok(envelope) => {
@@ -352,10 +348,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                     metrics.rejected.add([Metrics::NETWORK_CHECK], 1);
                 } else {
                     metrics.rejected.add([error.as_str()], 1);
-                    if let DecodeError::Version(version) = *error
-                        && self.version_skew.on_rejected(now, version, from)
-                    {
-                        let _ = self.socket.send(now, Kind::Nack, &UPGRADE_NOTICE, from);
+                    if let DecodeError::Version(version) = *error {
+                        self.version_skew.on_rejected(now, version, from);
                     }
                     self.unreadable.on_rejected(&self.handles.info, now, *error, from);
                 }

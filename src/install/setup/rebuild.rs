@@ -88,7 +88,7 @@ fn is_gossip(datagram: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringrift_wire::UPGRADE_NOTICE;
+    use ringrift_wire::{Boot, Envelope, Message, Ping, encode};
 
     #[test]
     fn noise_and_network_checks_are_not_gossip() {
@@ -97,6 +97,18 @@ mod tests {
         for datagram in [&b""[..], b"RR", &[1; 100], &probe.encode(check::MIN_LEN)] {
             assert!(!is_gossip(datagram), "{datagram:?}");
         }
-        assert!(is_gossip(&UPGRADE_NOTICE));
+
+        let ping = Ping {
+            request_id: 1,
+            digest: 0,
+            wants_beacon: false,
+            beacon: None,
+            updates: Vec::new(),
+        };
+        let boot = Boot { sequence: 1, nonce: 1 };
+        let envelope = Envelope { sender: from, boot, message: Message::Ping(ping) };
+        let mut buffer = [0; MAX_DATAGRAM];
+        let length = encode(&envelope, 7, &mut buffer).unwrap();
+        assert!(is_gossip(&buffer[..length]));
     }
 }
