@@ -10,7 +10,7 @@ use ringrift_wire::{NodeId, UserName};
 use super::advice::{admin_command, join, on};
 use super::{Kind, Problems};
 use crate::state::summary::{
-    CommitStall, FIRST_SUMMARY_TIMEOUT, FailedJob, FetchError, HeldLock, HistoryUsage, Quarantine,
+    CommitStall, FIRST_SUMMARY_TIMEOUT, FailedJob, HeldLock, HistoryUsage, Quarantine,
     TableSummary, duration,
 };
 
@@ -83,36 +83,21 @@ impl Problems<'_> {
             is_overdue = self.view.now.since(since) >= FIRST_SUMMARY_TIMEOUT;
         }
 
-        match error {
-            Some(FetchError::Unsupported) => {
-                let text = format!(
-                    "The leader, {leader}, runs an earlier release, so problems with locks and jobs are not reported"
-                );
-                let fix = format!(
-                    "Until {leader} is upgraded, see `ringrift-p2p locks` and `ringrift-p2p jobs`"
-                );
-                self.add(Kind::SummaryIncomplete, text, fix);
-            }
-            _ if is_overdue => {
-                let cause = match error {
-                    Some(FetchError::Failed(cause)) => format!(": {cause}"),
-                    _ => String::new(),
-                };
-                let text = format!(
-                    "The state of locks and jobs is not known, because this node cannot fetch it \
+        if is_overdue {
+            let cause = error.map(|cause| format!(": {cause}")).unwrap_or_default();
+            let text = format!(
+                "The state of locks and jobs is not known, because this node cannot fetch it \
                      from the leader, {leader}{cause}"
-                );
-                let fix = format!(
-                    "Allow TCP from this machine to {leader}. To test it: `ringrift-p2p check --net`"
-                );
-                self.add(Kind::SummaryMissing, text, fix);
-            }
-            _ => {
-                let text = format!(
-                    "The state of locks and jobs has not arrived from the leader, {leader}, yet"
-                );
-                self.add(Kind::SummaryIncomplete, text, None);
-            }
+            );
+            let fix = format!(
+                "Allow TCP from this machine to {leader}. To test it: `ringrift-p2p check --net`"
+            );
+            self.add(Kind::SummaryMissing, text, fix);
+        } else {
+            let text = format!(
+                "The state of locks and jobs has not arrived from the leader, {leader}, yet"
+            );
+            self.add(Kind::SummaryIncomplete, text, None);
         }
     }
 
@@ -343,7 +328,7 @@ mod tests {
         status: &Status,
         known: u32,
         summary: Option<(Summary, u32)>,
-        error: Option<FetchError>,
+        error: Option<String>,
     ) -> Vec<Problem> {
         let (info, leader) = (info_of(status), status.leader_at(NOW).unwrap());
         let summary = summary.map(|(summary, age)| (summary, NOW - SECOND * age));
@@ -368,7 +353,7 @@ mod tests {
     #[test]
     fn missing_or_outdated_summary_is_reported() {
         let status = fixtures::follower();
-        let failed = || Some(FetchError::Failed("refused".to_owned()));
+        let failed = || Some("refused".to_owned());
         let foreign = Summary { leader_id: "other".to_owned(), ..healthy(&status) };
         let recovering = Summary { table: None, ..healthy(&status) };
         for (known, summary, error, expected) in [
@@ -377,7 +362,6 @@ mod tests {
             (30, Some((foreign, 0)), None, &["summary_missing"]),
             (30, Some((recovering, 0)), None, &["summary_incomplete"]),
             (1, None, failed(), &["summary_incomplete"]),
-            (30, None, Some(FetchError::Unsupported), &["summary_incomplete"]),
         ] {
             assert_eq!(codes(&diagnose(&status, known, summary, error)), expected);
         }

@@ -499,15 +499,6 @@ pub struct HistoryUsage {
     pub limit: usize,
 }
 
-/// Why a node's summary could not be fetched.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FetchError {
-    /// The node runs 0.3.0 or an earlier release.
-    Unsupported,
-    /// Any other failure, as a clause.
-    Failed(String),
-}
-
 /// What this node has learned from one leader. The driver starts afresh when the leader changes.
 #[derive(Clone, Debug, Default)]
 pub struct LatestSummary {
@@ -516,7 +507,7 @@ pub struct LatestSummary {
     /// The latest summary, and when it was last known to be current.
     pub summary: Option<(Summary, Instant)>,
     /// Why the latest fetch from the leader failed, unless a summary has arrived since.
-    pub error: Option<FetchError>,
+    pub error: Option<String>,
 }
 
 impl LatestSummary {

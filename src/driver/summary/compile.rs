@@ -19,8 +19,8 @@ use super::stopped::StoppedTracker;
 use crate::state::services::is_holder_silent;
 use crate::state::succession::electorate;
 use crate::state::summary::{
-    CommitStall, FailedJob, FetchError, HeldLock, HistoryUsage, MAX_LISTED_LOCKS, Quarantine,
-    ServicesSummary, Summary, SummaryResponse, TableSummary, VirtualIp, VoterSummary,
+    CommitStall, FailedJob, HeldLock, HistoryUsage, MAX_LISTED_LOCKS, Quarantine, ServicesSummary,
+    Summary, SummaryResponse, TableSummary, VirtualIp, VoterSummary,
 };
 use crate::telemetry::metrics::jobs::failed_run;
 
@@ -106,8 +106,7 @@ impl Compiler {
         observed.fetch_error = None;
         match fetched {
             Ok(report) => observed.report = report,
-            Err(FetchError::Unsupported) => observed.report = SummaryResponse::default(),
-            Err(FetchError::Failed(error)) => observed.fetch_error = Some(error),
+            Err(error) => observed.fetch_error = Some(error),
         }
     }
 

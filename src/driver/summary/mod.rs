@@ -33,7 +33,7 @@ use self::subscription::Subscription;
 use crate::config::local_addrs::machine_has;
 use crate::peer::Peers;
 use crate::state::NodeInfo;
-use crate::state::summary::{self, FetchError, LatestSummary, Summary, SummaryResponse, Topic};
+use crate::state::summary::{self, LatestSummary, Summary, SummaryResponse, Topic};
 use crate::system::clock::{Clock as _, SystemClock, Timer};
 use crate::telemetry::View;
 
@@ -59,13 +59,11 @@ const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(100);
 /// After an election, the observers' first fetches are spread over this much time per member.
 const SPREAD_PER_MEMBER: Duration = Duration::from_millis(5);
 
-/// The interval for a leader that has no summary. It gains one only by being upgraded.
-const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(60);
-
 /// How many followers an observer tries before it turns to the leader.
 const MAX_RELAYS: usize = 2;
 
-type Fetched = Result<SummaryResponse, FetchError>;
+/// A response, or a clause that says why there is none.
+type Fetched = Result<SummaryResponse, String>;
 
 /// Starts the thread, which runs until the process exits.
 pub(super) fn spawn(
@@ -238,7 +236,7 @@ impl Updater {
             let now = SystemClock.now();
             let result = match fetched.map(|response| response.summary) {
                 Ok(Some(summary)) if is_current(&summary, source, &status, now) => Ok(summary),
-                Ok(_) => Err(FetchError::Failed("it has no summary".to_owned())),
+                Ok(_) => Err("it has no summary".to_owned()),
                 Err(error) => Err(error),
             };
 
@@ -247,11 +245,7 @@ impl Updater {
                     && summary.virtual_ip.as_ref().is_none_or(|ip| !ip.is_pending)
             });
             let regular = per_member(&status, INTERVAL_PER_MEMBER).max(MIN_INTERVAL);
-            interval = match &result {
-                Err(FetchError::Unsupported) if source == leader => UNSUPPORTED_INTERVAL,
-                _ if is_complete => regular,
-                _ => backoff(regular, failures),
-            };
+            interval = if is_complete { regular } else { backoff(regular, failures) };
             if is_complete {
                 // Keep a relay that works.
                 first_relay += failures;
@@ -271,7 +265,7 @@ impl Updater {
         }
     }
 
-    fn publish(&self, result: Result<(Summary, Instant), FetchError>) {
+    fn publish(&self, result: Result<(Summary, Instant), String>) {
         let previous = self.info.summary.load();
         let (summary, error) = match result {
             Ok(summary) => (Some(summary), None),

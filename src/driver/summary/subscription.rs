@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Fetched, MIN_INTERVAL};
 use crate::peer::{Peers, Reader};
-use crate::state::summary::{FetchError, PATH, PollResponse, SummaryResponse, Topic, duration};
+use crate::state::summary::{PATH, PollResponse, SummaryResponse, Topic, duration};
 use crate::system::clock::{Clock as _, SystemClock};
 
 /// Allows for connecting, the handshake and the request at a round-trip time of a second.
@@ -86,14 +86,14 @@ impl Subscription {
                 LocalCopy { confirmed_at, ..copy }
             }
             (PollResponse::Unchanged { .. }, None) => {
-                return Err(FetchError::Failed("it sent an incomplete response".to_owned()));
+                return Err("it sent an incomplete response".to_owned());
             }
         };
         Ok(self.copy.insert(copy).current(now))
     }
 
     /// Sends one request. With `poll`, the node waits that long for a version other than that one.
-    async fn fetch(&mut self, poll: Option<(u64, Duration)>) -> Result<PollResponse, FetchError> {
+    async fn fetch(&mut self, poll: Option<(u64, Duration)>) -> Result<PollResponse, String> {
         let mut query = Vec::new();
         if self.topic == Topic::Faults {
             query.push(format!("only={}", Topic::FAULTS));
@@ -109,12 +109,11 @@ impl Subscription {
                 Ok(response) => return Ok(response),
                 Err(error) => format!("it sent an invalid response: {error}"),
             },
-            Ok(Ok((StatusCode::NOT_FOUND, _))) => return Err(FetchError::Unsupported),
             Ok(Ok((status, _))) => format!("it responded with {status}"),
             Ok(Err(error)) => error,
             Err(_) => "it did not respond".to_owned(),
         };
-        Err(FetchError::Failed(problem))
+        Err(problem)
     }
 }
 
