@@ -15,8 +15,8 @@ pub enum Request {
     /// Keeps the address until this time. It is sent on every renewal of the lease.
     Hold(Duration),
     /// Tests whether this machine could hold the address. The helper compares the client's current
-    /// time, if given, with its own.
-    Check(Option<Duration>),
+    /// time with its own.
+    Check(Duration),
     /// Removes the address on behalf of all earlier connections.
     Release,
     /// Asks once whether any other host on the link answers for the address.
@@ -30,8 +30,7 @@ impl Request {
         let time = |text: &str| text.parse().ok().map(Duration::from_nanos);
         Some(match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["hold", deadline] => Self::Hold(time(deadline)?),
-            ["check"] => Self::Check(None),
-            ["check", sent_at] => Self::Check(Some(time(sent_at)?)),
+            ["check", sent_at] => Self::Check(time(sent_at)?),
             ["release"] => Self::Release,
             ["reach"] => Self::Reach,
             _ => return None,
@@ -43,8 +42,7 @@ impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Hold(deadline) => write!(f, "hold {}", deadline.as_nanos()),
-            Self::Check(None) => f.write_str("check"),
-            Self::Check(Some(sent_at)) => write!(f, "check {}", sent_at.as_nanos()),
+            Self::Check(sent_at) => write!(f, "check {}", sent_at.as_nanos()),
             Self::Release => f.write_str("release"),
             Self::Reach => f.write_str("reach"),
         }
@@ -91,13 +89,9 @@ impl Refusal {
     #[must_use]
     pub fn parse(line: &str) -> Self {
         match line {
-            // The alternatives are from helpers before 0.4.0.
-            EXPIRING
-            | "the lease was about to expire"
-            | "the lease is about to end"
-            | "the lease was about to end" => Self::Expiring,
+            EXPIRING => Self::Expiring,
             EXPIRED => Self::Expired,
-            UNKNOWN_REQUEST | "not a question" => Self::UnknownRequest,
+            UNKNOWN_REQUEST => Self::UnknownRequest,
             NO_REPLY => Self::NoReply,
             _ => Self::parse_detailed(line).unwrap_or_else(|| Self::Other(line.to_owned())),
         }
@@ -191,8 +185,7 @@ mod tests {
         let time = Duration::from_nanos(17);
         for (request, line) in [
             (Request::Hold(time), "hold 17"),
-            (Request::Check(None), "check"),
-            (Request::Check(Some(time)), "check 17"),
+            (Request::Check(time), "check 17"),
             (Request::Release, "release"),
             (Request::Reach, "reach"),
         ] {
@@ -235,9 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_and_shortened_refusals_are_recognized() {
-        assert_eq!(Refusal::parse("the lease was about to end"), Refusal::Expiring);
-        assert_eq!(Refusal::parse("not a question"), Refusal::UnknownRequest);
+    fn shortened_refusal_is_recognized() {
         let shortened = Refusal::parse("10.0.0.100 is already assigned to th...");
         assert_eq!(shortened, Refusal::AlreadyAssigned([10, 0, 0, 100].into()));
     }

@@ -160,7 +160,7 @@ impl Connection {
             Request::Hold(deadline) => self.hold(deadline),
             Request::Check(sent_at) => {
                 let now = now();
-                if sent_at.is_some_and(|at| at > now || now > at + MAX_REQUEST_AGE) {
+                if sent_at > now || now > sent_at + MAX_REQUEST_AGE {
                     return Err(clock_mismatch());
                 }
                 self.check()

@@ -183,14 +183,10 @@ pub async fn gets_reply(ip: IpAddr) -> Option<bool> {
 async fn request_check(ip: IpAddr) -> io::Result<()> {
     // Expiry times use this process's clock, so the helper verifies that its own agrees.
     let sent_at = SystemClock.now();
-    let check = Request::Check(Some(Duration::from_nanos(sent_at.as_nanos())));
+    let check = Request::Check(Duration::from_nanos(sent_at.as_nanos()));
     match request(&mut connect(ip)?, check).await {
         // If this process has stalled too, the helper takes the old timestamp for another clock.
         Err(_) if SystemClock.now() >= sent_at + TIMEOUT => Err(not_responding()),
-        // The first release of the helper does not accept a timestamp.
-        Err(error) if Refusal::of(&error) == Some(&Refusal::UnknownRequest) => {
-            request(&mut connect(ip)?, Request::Check(None)).await
-        }
         result => result,
     }
 }

@@ -50,6 +50,10 @@ impl Client {
         response.trim_end().to_owned()
     }
 
+    fn check(&mut self) -> String {
+        self.request(&format!("check {}", SystemClock.now().as_nanos()))
+    }
+
     fn hold(&mut self, until: Instant) -> String {
         self.request(&format!("hold {}", until.as_nanos()))
     }
@@ -128,9 +132,9 @@ impl Fixture {
     /// Holds the address, checks it, releases it, and returns the interface that it was on.
     #[track_caller]
     fn chosen_interface(&mut self) -> String {
-        wait_for("the carrier", || self.client.request("check").is_empty().then_some(()));
+        wait_for("the carrier", || self.client.check().is_empty().then_some(()));
         assert_eq!(self.client.hold(in_seconds(60)), "");
-        assert_eq!(self.client.request("check"), "");
+        assert_eq!(self.client.check(), "");
         let interfaces = self.query(0, &format!("address show to {}", self.ip));
         let name = interfaces.iter().find_map(|interface| interface["ifname"].as_str());
         self.client = Client::connect(self.cluster.net(0), self.ip);
@@ -158,7 +162,7 @@ impl Fixture {
             format!("{} is in use by another host, with MAC address {}", self.ip, MACS[1]);
         assert!(refusal.starts_with(&expected), "{refusal}\n{}", self.holder.log());
         assert_eq!(self.lifetime(), None);
-        assert_eq!(self.client.request("check"), refusal, "the node must be reported as unhealthy");
+        assert_eq!(self.client.check(), refusal, "the node must be reported as unhealthy");
     }
 }
 
@@ -224,7 +228,7 @@ fn address_conflict_is_refused() {
         fixture.on_other_host("add");
         fixture.assert_refused_as_duplicate();
         fixture.on_other_host("del");
-        assert_eq!(fixture.client.request("check"), "");
+        assert_eq!(fixture.client.check(), "");
         assert_eq!(fixture.client.hold(in_seconds(10)), "");
     }
 }
@@ -241,7 +245,7 @@ fn clock_mismatch_is_detected() {
         let response = check(skewed_time);
         assert!(response.contains("different clocks"), "{response}");
     }
-    assert_eq!(fixture.client.request("check"), "", "the timestamp is optional");
+    assert_eq!(fixture.client.check(), "", "the timestamp is optional");
 }
 
 /// The switch's table still names the previous holder, as it does until the next announcement.
@@ -267,7 +271,7 @@ fn reply_from_a_switch_is_not_a_duplicate() {
         fixture.assert_refused_as_duplicate();
 
         fixture.on_other_host("del");
-        assert_eq!(fixture.client.request("check"), "");
+        assert_eq!(fixture.client.check(), "");
         assert_eq!(fixture.client.hold(in_seconds(60)), "");
         assert!(fixture.lifetime().is_some());
     }
@@ -299,7 +303,7 @@ fn second_port_of_the_holder_is_not_a_duplicate() {
     });
     assert_eq!(fixture.client.hold(in_seconds(60)), "");
     fixture.wait_for_announcement(IP);
-    assert_eq!(fixture.client.request("check"), "");
+    assert_eq!(fixture.client.check(), "");
 }
 
 /// The machine has no address of its own in this subnet to send requests from.
@@ -335,13 +339,13 @@ fn duplicate_clears_when_its_host_is_granted_the_address() {
         let _holder = hold(&fixture.cluster, 1, ip);
         let mut other = Client::connect(fixture.cluster.net(1), ip);
         assert_eq!(other.hold(in_seconds(60)), "");
-        wait_for("the check to pass", || fixture.client.request("check").is_empty().then_some(()));
+        wait_for("the check to pass", || fixture.client.check().is_empty().then_some(()));
 
         // A hold that overlaps this machine's lease belongs to another cluster or lock.
         wait_for("the check to keep failing", || {
             let refusal = fixture.client.hold(in_seconds(60));
             assert!(refusal.contains("in use by another host"), "{refusal}");
-            (fixture.client.request("check") == refusal).then_some(())
+            (fixture.client.check() == refusal).then_some(())
         });
     }
 }
@@ -353,7 +357,7 @@ fn address_is_assigned_only_with_a_carrier() {
         assert_eq!(fixture.client.hold(in_seconds(600)), "");
         fixture.network.bridge().set_cable(0, false);
         wait_for("the removal, without a request", || fixture.lifetime().is_none().then_some(()));
-        assert_eq!(fixture.client.request("check"), "eth0 has no carrier");
+        assert_eq!(fixture.client.check(), "eth0 has no carrier");
         assert_eq!(fixture.client.hold(in_seconds(600)), "eth0 has no carrier");
         assert_eq!(fixture.lifetime(), None);
 
@@ -398,7 +402,7 @@ fn at_most_seven_arp_packets_are_sent_in_a_second() {
     });
     fixture.on_other_host("add");
     assert_eq!(fixture.client.request("reach"), "");
-    assert_eq!(fixture.client.request("check"), "", "an answer is not a duplicate");
+    assert_eq!(fixture.client.check(), "", "an answer is not a duplicate");
     (0..2).for_each(|_| fixture.assert_refused_as_duplicate());
     fixture.on_other_host("del");
     for _ in 0..2 {
@@ -456,7 +460,7 @@ fn uplink_of_a_bridge_is_its_carrier() {
         wait_for("the carrier", || fixture.client.hold(in_seconds(600)).is_empty().then_some(()));
         fixture.cluster.net(0).ip("link set cable down");
         wait_for("the removal, without a request", || fixture.lifetime().is_none().then_some(()));
-        assert_eq!(fixture.client.request("check"), "uplink, the uplink of vmbr0, has no carrier");
+        assert_eq!(fixture.client.check(), "uplink, the uplink of vmbr0, has no carrier");
         fixture.cluster.net(0).ip("link set cable up");
         fixture.cluster.net(0).ip(&format!("address flush dev {interface}"));
     }
@@ -515,7 +519,7 @@ fn direct_route_is_found_behind_a_gateway_on_the_same_link() {
         ("2001:db8::7", "-6", "2001:db8::/64", "fd00:77::2"),
     ] {
         let mut fixture = Fixture::new(ip.parse().expect("a valid address"));
-        let refusal = fixture.client.request("check");
+        let refusal = fixture.client.check();
         assert!(refusal.starts_with("no interface"), "{refusal}");
         for command in [
             format!("route add {block} dev eth0"),
@@ -542,7 +546,7 @@ fn interface_is_found_among_many_routes() {
         fixture.cluster.net(0).ip(&format!("route {action} {IP6} via fd00:77::2"));
         // A client gives up after this time.
         let deadline = in_seconds(2);
-        assert_eq!(fixture.client.request("check"), "");
+        assert_eq!(fixture.client.check(), "");
         assert!(SystemClock.now() < deadline);
     }
 }
@@ -552,7 +556,7 @@ fn check_fails_once_the_machine_has_left_the_subnet() {
     let mut fixture = Fixture::new(IP);
     assert_eq!(fixture.client.hold(in_seconds(60)), "");
     fixture.cluster.net(0).ip("address del 10.77.0.1/24 dev eth0");
-    let refusal = fixture.client.request("check");
+    let refusal = fixture.client.check();
     assert!(refusal.starts_with("no interface"), "{refusal}");
 }
 
@@ -587,7 +591,7 @@ fn address_of_another_program_is_left_alone() {
         fixture.cluster.net(0).ip(&format!("address add {ip} dev eth0"));
         let _holder = hold(&fixture.cluster, 0, ip);
         let mut client = Client::connect(fixture.cluster.net(0), ip);
-        for response in [client.request("check"), client.hold(in_seconds(60))] {
+        for response in [client.check(), client.hold(in_seconds(60))] {
             assert!(response.contains("already assigned to this machine"), "{response}");
         }
         assert_eq!(fixture.lifetime(), Some(u32::MAX.into()));
