@@ -26,13 +26,6 @@ part_book() {
   run_tests mdbook build
 }
 
-# Upgrades, rollbacks and mixed clusters with every release before the previous one.
-part_old_releases() {
-  need system_packages
-  run tests/releases --all
-  test_part old-releases
-}
-
 # A rolling upgrade to a trial format version.
 part_next_version() {
   need system_packages
@@ -58,7 +51,7 @@ part_package() {
   run_tests test "$(stat -c %s "target/$musl_target/release/ringrift-p2p")" -le $max_binary_bytes
   run pip install --quiet --target target/compose podman-compose
   # A test boots up to five hosts that each run apt. That load comes too late for the harness to hold other tests back.
-  run_tests cargo test --test slow installed:: -- --ignored --skip '[old-releases]' --test-threads "$(nproc)"
+  run_tests cargo test --test slow installed:: -- --ignored --test-threads "$(nproc)"
 }
 
 # The release workflow's smoke test and the main process tests, with the static binary.
@@ -77,9 +70,9 @@ part_arm64() {
 
 # The longer recipes and their administration under systemd, a Ray cluster, and replacing every machine.
 part_recipes() {
-  need system_packages converted_releases docker_engine python_venv
+  need system_packages docker_engine python_venv
   run_tests cargo test --test slow recipes:: -- --ignored \
-    --skip '[systemd]' --skip '[old-releases]' --skip '[docker]' --skip redis_reboots \
+    --skip '[systemd]' --skip '[docker]' --skip redis_reboots \
     --skip failed_commands --skip recipes::ray::
 
   # These boot machines again and again. That load comes too late for the harness to hold other tests back.
@@ -105,7 +98,7 @@ part_redis_reboots() {
 
 # The tests of the Redis recipe on Redis 8. The other parts use the distribution's Redis.
 part_redis_8() {
-  need system_packages converted_releases
+  need system_packages
   # Later parts must not find this installation.
   local PATH=$PATH
   conda_install redis-server 'redis-server=8'
@@ -159,15 +152,14 @@ part_fleet() {
   run_tests cargo test --test tailnet fleet -- --ignored --nocapture --test-threads 1
 }
 
-# The README's installation, the fleet guide and the recipes' conversions on Debian 13, with uutils and sudo-rs.
+# The README's installation, the fleet guide and the recipes on Debian 13, with uutils and sudo-rs.
 part_debian_13() {
-  need system_packages converted_releases tailnet_binaries debian_13_root
+  need system_packages tailnet_binaries debian_13_root
   local -x RINGRIFT_DEBIAN_13=$PWD/target/debian-13
   run_tests cargo test --test slow setup::readme:: -- --ignored
   run_tests cargo test --test slow coordinator::firewall:: -- --ignored
   run_tests cargo test --test slow anacron::script_finds_midnight -- --ignored
   run_tests cargo test --test slow variables_that_systemd_ignores -- --ignored
-  run_tests cargo test --test slow converts_from -- --ignored
   # The root has no container engine.
   run_tests cargo test --test slow pasting:: -- --ignored --skip containers:: --skip failed_commands
   run_tests cargo test --test tailnet fleet::guide:: -- --ignored

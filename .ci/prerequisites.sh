@@ -66,13 +66,6 @@ provide_previous_release() {
   run tests/releases
 }
 
-# The tests convert the recipes of 1.3.3 and 1.3.4, which put their drop-ins in different places.
-provide_converted_releases() {
-  need previous_release
-  run tests/releases 1.3.3
-  run tests/releases 1.3.4
-}
-
 provide_test_binaries() {
   run cargo test --no-run
   run cargo test --no-run --test slow --test flood --test model

@@ -20,7 +20,7 @@ use crate::selection::is_selected;
 use condition::Condition;
 use support::harness::needs;
 use support::lab::program;
-use support::releases::{PREVIOUS_RELEASE, released_binary};
+use support::releases::previous_binary;
 use support::report::{Report, setting};
 use trial::Outcome;
 
@@ -116,6 +116,6 @@ fn selected_cases() -> Vec<Case> {
 fn previous_program() -> String {
     match env::var("BENCH_PREVIOUS") {
         Ok(path) if !path.is_empty() => path,
-        _ => released_binary(PREVIOUS_RELEASE).display().to_string(),
+        _ => previous_binary().display().to_string(),
     }
 }

@@ -7,23 +7,28 @@ use crate::documents::file;
 use crate::harness::skip_for_lack_of;
 use crate::target::Target;
 
-/// The release that the gate upgrades from. Tests with older ones belong to `.ci/run old-releases`.
-pub const PREVIOUS_RELEASE: &str = "1.3.5";
+/// The release from which a cluster can be upgraded. `tests/releases` has its commit.
+pub const PREVIOUS_RELEASE: &str = "1.3.6";
 
-/// Returns the binary of an earlier release, by its name in `tests/releases`. Skips the test if it
-/// has not been built.
-pub fn released_binary(release: &str) -> PathBuf {
+/// Returns the binary of the previous release. Skips the test if it has not been built.
+pub fn previous_binary() -> PathBuf {
+    cached(PREVIOUS_RELEASE)
+}
+
+/// Returns a file that `tests/releases` has exported from the previous release.
+pub fn previous_file(name: &str) -> PathBuf {
+    cached(&format!("{PREVIOUS_RELEASE}-{name}"))
+}
+
+fn cached(name: &str) -> PathBuf {
     let cache = || {
         let home = || env::home_dir().map(|home| home.join(".cache"));
         let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
         cache.map(|cache| cache.join("ringrift-p2p/releases"))
     };
     let directory = env::var_os("RINGRIFT_RELEASES").map(PathBuf::from).or_else(cache);
-    let program = directory.map(|directory| directory.join(release)).filter(|path| path.exists());
-    program.unwrap_or_else(|| {
-        let option = if release.starts_with(PREVIOUS_RELEASE) { "" } else { " --all" };
-        skip_for_lack_of(&format!("an earlier release: run tests/releases{option}"))
-    })
+    let path = directory.map(|directory| directory.join(name)).filter(|path| path.exists());
+    path.unwrap_or_else(|| skip_for_lack_of("the previous release: run tests/releases"))
 }
 
 /// Returns the binary under test.

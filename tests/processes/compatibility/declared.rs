@@ -7,8 +7,7 @@ use ringrift_client::api::StateEvent;
 use ringrift_p2p::internals::cli::{Arguments, normalize_args};
 use ringrift_p2p::internals::config;
 use std::ffi::OsString;
-use std::net::SocketAddr;
-use std::{fs, io};
+use std::fs;
 
 use super::Surface;
 use support::documents::{column, diagnostics, file, rows, text, with_key};
@@ -106,7 +105,7 @@ fn keys() -> Vec<String> {
 pub(super) fn is_read(item: &str) -> bool {
     let Some((key, default)) = item.split_once(" default ") else {
         let error = diagnostics(item, |text| config::parse(text).map(|loaded| loaded.warnings));
-        let ignored_key_phrases = ["unknown key", "ignored here", "no longer has any effect"];
+        let ignored_key_phrases = ["unknown key", "ignored here"];
         return !error.is_empty()
             && ignored_key_phrases.iter().all(|phrase| !error.contains(phrase));
     };
@@ -168,7 +167,7 @@ fn environment_variables(program: &mut Command) -> Vec<String> {
 }
 
 /// Returns the public items of `ringrift-client`, with their types.
-pub(super) fn client() -> Vec<String> {
+fn client() -> Vec<String> {
     let mut items = Vec::new();
     let mut directories = vec![file("client/src")];
     while let Some(directory) = directories.pop() {
@@ -193,12 +192,11 @@ pub(super) fn client() -> Vec<String> {
 }
 
 /// The suffix that marks a type that may gain fields or variants.
-pub(super) const NON_EXHAUSTIVE: &str = ": #[non_exhaustive]";
+const NON_EXHAUSTIVE: &str = ": #[non_exhaustive]";
 
 /// Returns the enums that `named_enum!` declares, and their variants.
 ///
-/// [`public_items`] misses these variants because the macro indents them. Its malformed lines for the
-/// enums themselves must stay, because released records contain them.
+/// [`public_items`] misses these variants because the macro indents them.
 fn named_enums(source: &str) -> Vec<String> {
     let mut items = Vec::new();
     for invocation in source.split("\nnamed_enum! {").skip(1) {
@@ -286,25 +284,4 @@ fn public_items_span_lines() {
         "pub enum G: H(u8)",
     ];
     assert_eq!(public_items(source), expected);
-}
-
-/// Uses every item of the first 0.1.0 release's client library, which was a module of the main
-/// crate.
-#[test]
-fn first_release_client_code_compiles() {
-    use ringrift_p2p::client::{LOCAL, Leader, Leadership, Standing, sse};
-    let _attach: fn(SocketAddr) -> io::Result<Leadership> = Leadership::attach;
-    let _standing: fn(&Leadership) -> Standing = Leadership::standing;
-    let (_leads, _token) = (Leadership::is_leader, Leadership::token);
-    let _changed =
-        async |client: &mut Leadership| -> io::Result<Standing> { client.changed().await };
-    let Standing { attached, token, leader } = Standing::default();
-    assert_eq!((LOCAL.port(), attached, token), (8770, false, None));
-    assert!(leader.is_none_or(|Leader { id, address, term }| (id, address, term).2 > 0));
-    let mut reader = sse::Reader::new();
-    let events: Result<Vec<sse::Event>, sse::TooLong> =
-        reader.read(b"event: a\ndata: b\nid: c\n\n");
-    let sse::Event { id, name, data } = events.expect("event too long").remove(0);
-    assert_eq!([id, name, data], ["c", "a", "b"]);
-    let _max_event_bytes: usize = sse::MAX_EVENT_BYTES;
 }

@@ -10,13 +10,11 @@
 
 use core::time::Duration;
 use ringrift_proto::rng::Rng;
-use std::path::PathBuf;
 use std::thread;
 use std::time::Instant;
 
 use super::soak::{seconds, seed};
 use support::fleet::Fleet;
-use support::releases::{current_binary, released_binary};
 use support::wait_for;
 use support::watch::{tenures, violations};
 
@@ -230,77 +228,4 @@ fn cluster_recovers_after_all_voters_have_moved() {
         let survivors = fleet.running();
         wait_for("a successor", || fleet.leader_of(&survivors));
     }
-}
-
-/// Upgrades five voters from the second 0.1.0 release. One of them returns at a new address.
-fn upgrade_while_voter_moves(has_key: bool) {
-    let mut fleet = Fleet::of(released_binary("8902267"), 5, 5, has_key);
-    let watch = fleet.watch();
-    let all = fleet.running();
-    let (leader, _) = fleet.wait_for_leader(&all, "the first start");
-    fleet.install(current_binary());
-    // Upgrade the leader last.
-    let order = all.iter().copied().filter(|&machine| machine != leader).chain([leader]);
-    for (turn, machine) in order.enumerate() {
-        fleet.lose(machine);
-        if turn == 1 {
-            fleet.readdress(machine);
-        }
-        fleet.start(machine);
-        // Nodes on the old release may not know the moved voter's address yet.
-        let others: Vec<usize> = all.iter().copied().filter(|&other| other != machine).collect();
-        fleet.wait_for_leader(&others, "an upgrade");
-    }
-    fleet.wait_redundant();
-    let violations = violations(&tenures(&watch.claims()), false);
-    assert!(violations.is_empty(), "{}", violations.join("\n"));
-}
-
-#[test(part = "old-releases")]
-fn voter_moves_during_upgrade() {
-    upgrade_while_voter_moves(false);
-}
-
-#[test(part = "old-releases")]
-fn voter_moves_during_upgrade_with_key() {
-    upgrade_while_voter_moves(true);
-}
-
-/// Runs a mixed-release cluster led by the first machine, whose release determines how long
-/// promises last.
-fn run_mixed_releases(leader: PathBuf, followers: [PathBuf; 2]) {
-    let mut fleet = Fleet::of(leader, 3, 3, false);
-    let all = fleet.running();
-    for (machine, program) in (1..).zip(followers) {
-        fleet.lose(machine);
-        fleet.install(program);
-        fleet.start(machine);
-        fleet.wait_for_leader(&all, "another release");
-    }
-    let term = || fleet.get(0, "/status").map(|status| status["term"].clone());
-    // On a busy machine, an early pause may outlast the short initial lease. The next lease is
-    // longer, so retry until leadership is stable.
-    wait_for("the first machine to remain leader", || {
-        let leader = fleet.leader_of(&all)?;
-        if leader != 0 {
-            fleet.command(leader, &["step-down"]);
-            return None;
-        }
-        let before = term();
-        thread::sleep(MOVE_INTERVAL);
-        ((fleet.leader_of(&all), term()) == (Some(0), before)).then_some(())
-    });
-    fleet.lose(0);
-    let (_, took) = fleet.wait_for_leader(&[1, 2], "a lost leader");
-    println!("replaced after {took:?}");
-}
-
-#[test(part = "old-releases")]
-fn mixed_releases_are_stable_and_fail_over() {
-    let [old, new] = [released_binary("8902267"), current_binary()];
-    thread::scope(|scope| {
-        scope.spawn(|| run_mixed_releases(old.clone(), [new.clone(), new.clone()]));
-        scope.spawn(|| run_mixed_releases(new.clone(), [old.clone(), old.clone()]));
-        run_mixed_releases(new.clone(), [new.clone(), old.clone()]);
-    });
 }

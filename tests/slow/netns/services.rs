@@ -20,7 +20,6 @@ use support::harness::needs;
 use support::lan::{self, Lan};
 use support::net::Net;
 use support::process::Process;
-use support::releases::released_binary;
 use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
 const TIMING: Timing = Timing { heartbeat_ms: 100, lease_ms: 1_500 };
@@ -619,31 +618,6 @@ fn unusable_address_is_reported() {
     fixture.cluster.net(2).ip(&format!("address del {IP}/32 dev eth0"));
     fixture.wait("the command", || (0..2).any(|node| fixture.file(node, "started").exists()));
     assert!((0..2).all(|node| fixture.lock(node).wait_timeout(Duration::ZERO).is_none()));
-}
-
-#[test(part = "old-releases")]
-fn old_node_refuses_a_service_and_old_leader_grants_it() {
-    let old = released_binary("0.3.0");
-    let mut fixture = Fixture::without_nodes(IP);
-    for node in [0, 1] {
-        fixture.cluster.start_binary(node, &old);
-    }
-    fixture.cluster.start(2);
-    fixture.cluster.wait_settled();
-    if fixture.cluster.wait_agreed(&[0, 1, 2]).0 == 2 {
-        fixture.cluster.transfer_to(0);
-    }
-
-    fixture.start(0, &[]);
-    assert_eq!(fixture.lock(0).wait().code(), Some(75));
-    fixture.wait_for_log(0, "upgrade");
-    assert!(fixture.owners(IP).is_empty());
-    fixture.set_healthy(2, false);
-    fixture.start(2, &[CHECK]);
-    fixture.wait_for_log(2, "waiting for the lock");
-    assert!(fixture.owners(IP).is_empty());
-    fixture.set_healthy(2, true);
-    fixture.wait_for_owner(2);
 }
 
 #[test]

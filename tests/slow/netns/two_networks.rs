@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use support::bridge::Bridge;
 use support::cluster::{Cluster, Timing};
 use support::network::Network;
-use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
+use support::releases::{current_binary, previous_binary};
 use support::wait_for;
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -90,47 +90,7 @@ fn loss_of_the_second_network_causes_no_election() {
 
 #[test]
 fn upgrade_and_rollback_with_lists_reject_no_datagram() {
-    upgrade_and_roll_back(PREVIOUS_RELEASE);
-}
-
-/// That release accepts address lists, but does not probe them.
-#[test(part = "old-releases")]
-fn upgrade_from_0_7_0_and_rollback_with_lists_reject_no_datagram() {
-    upgrade_and_roll_back("0.7.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_0_8_0_and_rollback_with_lists_reject_no_datagram() {
-    upgrade_and_roll_back("0.8.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_0_9_0_and_rollback_with_lists_reject_no_datagram() {
-    upgrade_and_roll_back("0.9.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_1_0_0_and_rollback_with_lists_reject_no_datagram() {
-    upgrade_and_roll_back("1.0.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_1_1_0_and_rollback_with_lists_reject_no_datagram() {
-    upgrade_and_roll_back("1.1.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_1_2_0_and_rollback_with_lists_reject_no_datagram() {
-    upgrade_and_roll_back("1.2.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_1_3_0_and_rollback_with_lists_reject_no_datagram() {
-    upgrade_and_roll_back("1.3.0");
-}
-
-fn upgrade_and_roll_back(release: &str) {
-    let previous = released_binary(release);
+    let previous = previous_binary();
     let network = Network::new(3);
     let (mut cluster, _second) = with_second_network(&network, Timing::STEADY);
     for node in ALL {

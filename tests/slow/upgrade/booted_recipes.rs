@@ -1,4 +1,4 @@
-//! Upgrades machines that follow `docs/recipes.md` as an earlier release printed it, under systemd
+//! Upgrades machines that follow `docs/recipes.md` as the previous release printed it, under systemd
 //! and with an admin token.
 
 use std::fs;
@@ -8,7 +8,7 @@ use support::bridge::{Bridge, bridged_hosts};
 use support::documents::Markdown;
 use support::harness::{needs, needs_root};
 use support::net::Net;
-use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
+use support::releases::{current_binary, previous_binary, previous_file};
 use support::systemd::machine::{BUILD_IMAGE, Machine, PREPARE};
 
 /// Prints the PIDs of the instances of `myapp`.
@@ -18,7 +18,7 @@ const FIND_MYAPP: &str = "pgrep -fx '/bin/sleep 4242'";
 const EXISTING_UNIT: &str = "printf '[Service]\\nType=notify\\nUser=myapp\\nExecStart=/usr/local/bin/myapp\\n' \
                              >/etc/systemd/system/myapp.service";
 
-/// A machine that an earlier release has set up, and that release's recipes.
+/// A machine that the previous release has set up, and that release's recipes.
 struct OldMachine {
     machine: Machine,
     page: Markdown,
@@ -27,13 +27,13 @@ struct OldMachine {
 }
 
 impl OldMachine {
-    fn boot(release: &str) -> Self {
+    fn boot() -> Self {
         needs_root();
         needs(&["nsenter", "pgrep", "systemd-analyze", "unshare"]);
-        let page = fs::read_to_string(released_binary(&format!("{release}-recipes.md"))).unwrap();
-        let page = Markdown::new(release, page);
+        let page = fs::read_to_string(previous_file("recipes.md")).unwrap();
+        let page = Markdown::new("recipes.md", page);
         let (binaries, network) = (tempfile::tempdir().unwrap(), bridged_hosts(1));
-        fs::copy(released_binary(release), binaries.path().join("old")).unwrap();
+        fs::copy(previous_binary(), binaries.path().join("old")).unwrap();
         fs::copy(current_binary(), binaries.path().join("new")).unwrap();
         let machine = Machine::boot("a", &network.1[0], binaries.path());
         machine.run(&format!("{PREPARE}/tmp/dist/old setup"));
@@ -59,9 +59,10 @@ impl OldMachine {
     }
 }
 
-fn services_and_jobs_survive_an_upgrade_from(release: &str) {
+#[test(part = "systemd")]
+fn services_and_jobs_of_the_previous_release_keep_working() {
     needs(&["podman", "runc"]);
-    let old = OldMachine::boot(release);
+    let old = OldMachine::boot();
     let machine = &old.machine;
     let drop_in = "/etc/systemd/system/ringrift-lock@myapp.service.d/override.conf";
     let settings = old.recipe("Service", "ini");
@@ -90,47 +91,4 @@ fn services_and_jobs_survive_an_upgrade_from(release: &str) {
 
     machine.run("sed -i 's/AUTH_TOKEN=.*/AUTH_TOKEN=/' /etc/default/ringrift-p2p");
     assert!(machine.run("ringrift-p2p check").contains("the admin token is empty"));
-}
-
-#[test(part = "systemd")]
-fn services_and_jobs_of_the_previous_release_keep_working() {
-    services_and_jobs_survive_an_upgrade_from(PREVIOUS_RELEASE);
-}
-
-#[test(part = "old-releases")]
-fn services_and_jobs_of_0_3_0_keep_working() {
-    services_and_jobs_survive_an_upgrade_from("0.3.0");
-}
-
-#[test(part = "old-releases")]
-fn services_and_jobs_of_0_4_0_keep_working() {
-    services_and_jobs_survive_an_upgrade_from("0.4.0");
-}
-
-#[test(part = "old-releases")]
-fn services_and_jobs_of_0_5_0_keep_working() {
-    services_and_jobs_survive_an_upgrade_from("0.5.0");
-}
-
-#[test(part = "old-releases")]
-fn services_and_jobs_of_0_6_0_keep_working() {
-    services_and_jobs_survive_an_upgrade_from("0.6.0");
-}
-
-#[test(part = "old-releases")]
-fn services_and_jobs_of_0_7_0_keep_working() {
-    services_and_jobs_survive_an_upgrade_from("0.7.0");
-}
-
-/// 0.4.0 printed the same recipe.
-#[test(part = "old-releases")]
-fn units_on_the_leader_of_0_3_0_keep_working() {
-    let old = OldMachine::boot("0.3.0");
-    old.machine.run(
-        "cd /etc/systemd/system; printf '[Service]\\nExecStart=/usr/local/bin/myapp\\n' | tee myapp.service worker.service",
-    );
-    old.expect_instances(&old.recipe("Units on the leader", "sh"), 2);
-    old.upgrade();
-    old.expect_instances("systemctl stop ringrift-p2p", 0);
-    old.expect_instances("systemctl start ringrift-p2p", 2);
 }

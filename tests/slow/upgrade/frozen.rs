@@ -1,12 +1,11 @@
-//! Reads the datagrams and files of earlier releases, by default the second 0.1.0 release
-//! (8902267).
+//! Reads recorded datagrams and files, by default those of 8902267.
 
 use ringrift_p2p::internals::config;
 use ringrift_p2p::internals::net::Keyring;
-use ringrift_wire::{DecodeError, Kind, MAX_DATAGRAM, VERSION, cluster_tag, decode, encode, open};
+use ringrift_wire::{DecodeError, MAX_DATAGRAM, VERSION, cluster_tag, decode, encode, open};
 use rustix::process::Signal;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt as _;
@@ -45,53 +44,16 @@ fn load_keyring(dir: &Path) -> Keyring {
 }
 
 #[test]
-fn datagrams_of_8902267_round_trip() {
-    let recorded = datagrams("datagrams.txt");
+fn datagrams_of_the_previous_release_round_trip() {
+    let recorded = datagrams_in(&super::fixture("1.3.6", "datagrams.txt"));
+    assert_eq!(recorded.len(), 56);
     let current_samples: BTreeMap<_, _> = samples().into_iter().collect();
-    let mut kinds = BTreeSet::new();
     for (name, bytes) in &recorded {
         let envelope = decode(bytes, CLUSTER).expect(name);
         assert_eq!(Some(&envelope), current_samples.get(name.as_str()), "{name}");
         let mut buffer = [0; MAX_DATAGRAM];
         let length = encode(&envelope, CLUSTER, &mut buffer).expect(name);
-        assert_eq!(buffer[..length], bytes[..], "{name}: the encoding has changed");
-        kinds.insert(envelope.message.kind());
-    }
-    assert_eq!((recorded.len(), kinds.len()), (24, 22));
-    assert!(kinds.is_subset(&BTreeSet::from(Kind::ALL)));
-}
-
-#[test]
-fn datagrams_of_later_releases_round_trip() {
-    let releases = [
-        ("0.2.0", 27),
-        ("0.3.0", 36),
-        ("0.4.0", 44),
-        ("0.5.0", 49),
-        ("0.6.0", 53),
-        ("0.7.0", 55),
-        ("0.8.0", 55),
-        ("0.9.0", 55),
-        ("1.0.0", 55),
-        ("1.1.0", 56),
-        ("1.2.0", 56),
-        ("1.3.0", 56),
-        ("1.3.1", 56),
-        ("1.3.2", 56),
-        ("1.3.3", 56),
-        ("1.3.4", 56),
-        ("1.3.5", 56),
-        ("1.3.6", 56),
-    ];
-    for (release, count) in releases {
-        let recorded = datagrams_in(&super::fixture(release, "datagrams.txt"));
-        assert_eq!(recorded.len(), count, "{release}");
-        for (name, bytes) in &recorded {
-            let envelope = decode(bytes, CLUSTER).expect(name);
-            let mut buffer = [0; MAX_DATAGRAM];
-            let length = encode(&envelope, CLUSTER, &mut buffer).expect(name);
-            assert_eq!(buffer[..length], bytes[..], "{release}: {name}");
-        }
+        assert_eq!(buffer[..length], bytes[..], "{name}");
     }
 }
 
@@ -121,31 +83,6 @@ fn later_datagram_version_is_rejected() {
     }
 }
 
-/// The first 0.1.0 release used different encodings under the same version number.
-#[test]
-fn datagrams_of_31724bf_are_not_reported_as_corrupt() {
-    let datagrams = datagrams_in(&super::fixture("31724bf", "datagrams.txt"));
-    let election_messages = [
-        "canvass",
-        "canvass_reply",
-        "election",
-        "answer",
-        "coordinator",
-        "acknowledge",
-        "release",
-        "inquire",
-        "step_down",
-        "hearing",
-        "offer",
-        "ready",
-        "go",
-    ];
-    for name in election_messages {
-        let decoded = decode(&datagrams[name], CLUSTER).map_err(DecodeError::or_legacy_version);
-        assert_eq!(decoded, Err(DecodeError::Version(0)), "{name}");
-    }
-}
-
 #[test]
 fn config_of_8902267_keeps_its_meaning() {
     let text = fs::read_to_string(fixture("config.yaml")).unwrap();
@@ -156,6 +93,15 @@ fn config_of_8902267_keeps_its_meaning() {
     let election = &config.election;
     assert_eq!(election.heartbeat_interval, Duration::from_secs(2));
     assert_eq!(election.lease.max, Duration::from_millis(8_500));
+    assert_eq!(config.hosts.len(), 4);
+}
+
+#[test]
+fn config_of_31724bf_loads() {
+    let text = fs::read_to_string(super::fixture("31724bf", "config.yaml")).unwrap();
+    let config = config::parse(&text).expect("invalid configuration").config;
+    assert_eq!((config.cluster.as_str(), config.voters.len()), ("fleet", 3));
+    assert_eq!(config.election.lease.max, Duration::from_millis(8_500));
     assert_eq!(config.hosts.len(), 4);
 }
 

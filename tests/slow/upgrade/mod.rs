@@ -1,7 +1,6 @@
-//! Upgrades: reading the datagrams and files of earlier releases, and replacing voters one at a
-//! time.
+//! Upgrades: reading every stored format, and replacing voters one at a time.
 //!
-//! `tests/fixtures` holds the datagrams and files of each release. Never regenerate them: a failure
+//! `tests/fixtures` holds datagrams and files as releases have written them. Never regenerate them: a failure
 //! here means that a format changed without a new version number.
 
 mod booted_recipes;

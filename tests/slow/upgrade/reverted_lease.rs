@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use support::cluster::{Cluster, Timing, on_loopback};
-use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
+use support::releases::{current_binary, previous_binary};
 use support::{WAIT_TIMEOUT, wait_for};
 
 const VOTERS: [usize; 3] = [0, 1, 2];
@@ -33,7 +33,7 @@ fn restart(cluster: &mut Cluster, node: usize, binary: &Path) {
 
 #[test]
 fn previous_release_uses_the_lowered_longest_lease() {
-    let previous = released_binary(PREVIOUS_RELEASE);
+    let previous = previous_binary();
     let mut cluster = on_loopback(3, Timing::STEADY);
     let usual_config = cluster.config.read();
     let watch = cluster.watch();

@@ -1,4 +1,4 @@
-//! Starts the current release on the files of five killed voters of each earlier release.
+//! Starts the current release on the files of five killed voters in each stored format.
 //!
 //! Before the stores were captured, leadership had moved and `nebius-h100-3` was drained. From the
 //! second 0.1.0 release (8902267) on, `spare` had also replaced `hetzner-cpu2`. In 0.3.0, two locks
@@ -93,6 +93,11 @@ fn resumes_from_31724bf_stores() {
 #[test]
 fn resumes_from_8902267_stores() {
     assert_resumes(&mut with_vote_stores_of("8902267"), 1_797_898_867, &VOTERS_WITH_SPARE);
+}
+
+#[test]
+fn resumes_from_0_2_0_stores() {
+    assert_resumes(&mut with_vote_stores_of("0.2.0"), 1_798_223_673, &VOTERS_WITH_SPARE);
 }
 
 #[test]

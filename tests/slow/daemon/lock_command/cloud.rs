@@ -3,7 +3,6 @@
 use rustix::process::Signal;
 
 use support::daemon::lock_command::Machine;
-use support::releases::released_binary;
 use support::{WAIT_TIMEOUT, poll_until};
 
 #[test]
@@ -19,25 +18,10 @@ fn claim_recovers_and_a_failed_repeat_is_only_reported() {
     machine.wait_for_health("passing");
 }
 
+/// The services that must not be reported start first, so their allowance ends first too.
 #[test]
 fn only_an_unserved_service_with_evidence_is_down_after_its_allowance() {
-    assert_only_an_unclaimed_service_is_down(&Machine::new());
-}
-
-/// That release does not report whether a holder has claimed its service.
-#[test(part = "old-releases")]
-fn service_with_a_holder_of_0_6_0_is_not_down() {
-    let old = released_binary("0.6.0");
     let machine = Machine::new();
-    let options = "--health true --notify 'test $RINGRIFT_STATE = standby || touch legacy'";
-    let _holder = machine.start(&format!("exec {} lock legacy --ttl 10s {options}", old.display()));
-    machine.wait_for_file("legacy");
-    let _waiter = machine.start("exec $P lock legacy --ttl 10s --claim true");
-    assert_only_an_unclaimed_service_is_down(&machine);
-}
-
-/// The services that must not be reported start first, so their allowance ends first too.
-fn assert_only_an_unclaimed_service_is_down(machine: &Machine) {
     let mut locks = Vec::new();
     for (name, options) in [
         ("claimed", "--claim 'touch claimed'"),

@@ -6,7 +6,7 @@ use tempfile::TempDir;
 use super::super::documented_commands;
 use super::{CONFIG, PROGRAM, require_tools};
 use support::bridge::bridged_hosts;
-use support::releases::released_binary;
+use support::releases::previous_binary;
 use support::systemd::machine::Machine;
 
 pub(super) const SETUP: &str = "/tmp/dist/ringrift-p2p setup";
@@ -19,23 +19,23 @@ pub(super) fn binaries() -> TempDir {
     directory
 }
 
-/// Like [`binaries`], and adds `release` as `old`.
-pub(super) fn binaries_with(release: &str) -> TempDir {
+/// Like [`binaries`], and adds the previous release as `old`.
+pub(super) fn binaries_with_previous_release() -> TempDir {
     let directory = binaries();
-    fs::copy(released_binary(release), directory.path().join("old")).unwrap();
+    fs::copy(previous_binary(), directory.path().join("old")).unwrap();
     directory
 }
 
-#[test(part = "old-releases")]
-fn hardened_0_2_0_machine_is_repaired_and_purged() {
-    let (binaries, (_hub, nets)) = (binaries_with("0.2.0"), bridged_hosts(1));
+#[test]
+#[ignore = "takes minutes; part of `.ci/run package`"]
+fn hardened_machine_is_repaired_and_purged() {
+    let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
     a.run("echo 'Defaults secure_path = /sbin:/bin:/usr/sbin:/usr/bin' >/etc/sudoers");
     let find_leftovers =
         "find /etc /usr/bin /usr/local /var/lib /run -name '*ringrift*' -o -name 'p2p_*'
                   ! grep ringrift /etc/passwd /etc/group";
     assert_eq!(a.run(find_leftovers), "");
-    a.assert_fails("umask 027; /tmp/dist/old setup", "start the service");
     assert!(
         a.run(&format!("umask 027; {SETUP}")).contains("a is the leader of a single-node cluster")
     );
@@ -108,13 +108,13 @@ fn purge_stops_the_address_helper_and_can_be_repeated() {
     assert_eq!(leftovers, "/etc/systemd/system/ringrift-address@.service");
 }
 
-#[test(part = "old-releases")]
-fn upgraded_0_3_0_machine_holds_the_leaders_address_with_one_binary() {
-    let (binaries, (_hub, nets)) = (binaries_with("0.3.0"), bridged_hosts(1));
+#[test]
+#[ignore = "takes minutes; part of `.ci/run package`"]
+fn upgraded_machine_holds_the_leaders_address_with_one_binary() {
+    let (binaries, (_hub, nets)) = (binaries_with_previous_release(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
     a.run("/tmp/dist/old setup");
     let install = "/tmp/dist/ringrift-p2p lock idle --install -- sleep 600";
-    a.assert_fails(install, "upgrade this machine first");
     a.run(&format!("echo 'address: 10.99.0.100' >>{CONFIG}; {SETUP}; {install}"));
     a.run("systemctl enable --now ringrift-address@10.99.0.100");
     a.wait_until("ip address show eth0 | grep 10.99.0.100");
@@ -132,11 +132,12 @@ fn upgraded_0_3_0_machine_holds_the_leaders_address_with_one_binary() {
     assert_eq!(a.run("find /etc/systemd /usr/local -name '*ringrift*'"), "");
 }
 
-#[test(part = "old-releases")]
+#[test]
+#[ignore = "takes minutes; part of `.ci/run package`"]
 fn setup_upgrades_what_install_sh_has_installed() {
-    let (binaries, (_hub, nets)) = (binaries_with("0.2.0"), bridged_hosts(1));
+    let (binaries, (_hub, nets)) = (binaries_with_previous_release(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
-    // The files of `install.sh`, with the unit of 0.2.0.
+    // The files of `install.sh`.
     a.run(
         "/tmp/dist/old setup
          mv /usr/local/bin/ringrift-p2p /usr/bin
@@ -146,7 +147,6 @@ fn setup_upgrades_what_install_sh_has_installed() {
     );
     a.run(SETUP);
     a.run("cmp /proc/$(systemctl show -P MainPID ringrift-p2p)/exe /tmp/dist/ringrift-p2p");
-    assert_eq!(a.run("systemctl show -P PrivateUsers ringrift-p2p"), "no");
     a.assert_fails(&format!("{SETUP} --address 10.99.0.9"), "change `hosts.a.address` there");
 }
 

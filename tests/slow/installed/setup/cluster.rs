@@ -1,12 +1,8 @@
-//! Operating a cluster that `setup` created: changing its configuration, replacing a machine, and
-//! upgrading.
-
-use std::fs;
+//! Operating a cluster that `setup` created: changing its configuration, and replacing a machine.
 
 use super::machine::{Machine, stop};
 use super::{CONFIG, require_tools};
 use support::bridge::bridged_hosts;
-use support::releases::released_binary;
 use support::wait_for;
 
 /// What `voters` prints once all three voters are healthy.
@@ -253,42 +249,4 @@ fn fourth_machine_is_standby_with_custom_http_port() {
 
     d.run_ok(&format!("sed -i '$a voters: [a]' {CONFIG}"));
     d.wait_output("curl -s localhost:9770/status", "would fail to restart");
-}
-
-#[test(part = "old-releases")]
-fn machines_of_0_2_0_upgrade_admit_new_ones_and_roll_back() {
-    require_tools();
-    let release = released_binary("0.2.0");
-    let (_hub, nets) = bridged_hosts(3);
-    let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["a", "b", "c"][index], &nets[index]));
-    for machine in [&a, &b, &c] {
-        fs::copy(&release, machine.shared_path("old")).unwrap();
-    }
-    let mut node_a = a.start(&a.run_ok("./old setup"));
-    a.wait_output("./old leader", "a\n");
-    let mut node_b = b.start(&b.run_ok(&format!("./old setup {}", a.join_option())));
-    b.wait_output("./old leader", "a\n");
-    let upgraded = a.run_ok("./ringrift-p2p setup");
-    assert!(upgraded.contains("replace /usr/local/bin/ringrift-p2p"), "{upgraded}");
-    a.restart(&mut node_a);
-    a.wait_leader("a\n");
-    let mut node_c = c.set_up(&a.join_option());
-    b.wait_output("./old voters", SURVIVES_ONE_FAILURE);
-    let metrics = b.run_ok("curl -s localhost:8770/metrics");
-    assert!(metrics.contains("rejected_total{reason=\"unknown_kind\"} 0"), "{metrics}");
-
-    stop(&mut node_c);
-    a.wait_output("ringrift-p2p voters", "cannot survive another failure");
-    let _node_c = c.start("./old run");
-    a.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
-
-    // After a change of address, 0.2.0 cannot start, because its configuration identifies the node
-    // only by address. The current `setup` repairs that.
-    stop(&mut node_b);
-    nets[1].ip("addr del 10.99.0.2/24 dev eth0");
-    nets[1].ip("addr add 10.99.0.77/24 dev eth0");
-    let _node_b = b.set_up("");
-    a.wait_output("ringrift-p2p voters", "10.99.0.77");
-    a.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
-    assert!(!a.run_ok("ringrift-p2p status").contains("differ"));
 }

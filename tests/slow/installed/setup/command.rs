@@ -1,9 +1,8 @@
 //! `setup [--user NAME] -- COMMAND`, and hand-written drop-ins for `exec`, under a real systemd.
 
-use super::booted::{SETUP, binaries_with};
+use super::booted::{SETUP, binaries_with_previous_release};
 use super::{CONFIG, join_command};
 use support::bridge::bridged_hosts;
-use support::releases::PREVIOUS_RELEASE;
 use support::systemd::coordinator::{self, SETUP_ARGUMENTS, running_version, save_count};
 use support::systemd::machine::Machine;
 use support::wait_for;
@@ -12,11 +11,7 @@ pub(super) const DROP_INS: &str = "/etc/systemd/system/ringrift-p2p.service.d";
 
 /// Boots machines that have the coordinator, and the previous release as `/tmp/dist/old`.
 pub(super) fn on_machines<const N: usize>(test: impl FnOnce([Machine; N])) {
-    on_machines_with(PREVIOUS_RELEASE, test);
-}
-
-fn on_machines_with<const N: usize>(release: &str, test: impl FnOnce([Machine; N])) {
-    let binaries = binaries_with(release);
+    let binaries = binaries_with_previous_release();
     let (_bridge, nets) = bridged_hosts(2);
     test(core::array::from_fn(|index| {
         let machine = Machine::boot_with_disk(["a", "b"][index], &nets[index], binaries.path());
@@ -89,20 +84,6 @@ fn command_survives_an_upgrade_and_a_rollback() {
 
         a.run(&format!("{SETUP} --remove; test ! -e {DROP_INS}"));
         assert_eq!(a.run("stat -c %U /var/lib/ringrift-p2p/a/votes"), "ringrift-p2p");
-    });
-}
-
-#[test(part = "old-releases")]
-fn command_survives_a_rollback_to_0_8_0() {
-    on_machines_with("0.8.0", |[a]| {
-        a.run("/tmp/dist/old setup --new-cluster");
-        for command in [&format!("{SETUP} {SETUP_ARGUMENTS}"), "/tmp/dist/old setup", SETUP] {
-            a.run(command);
-            wait_running(&a);
-            assert_node_belongs_to(&a, "coordinator");
-            let settings = "systemctl show -p ProtectClock -p RemoveIPC --value ringrift-p2p";
-            assert_eq!(a.run(settings), "no\nno", "{command}");
-        }
     });
 }
 

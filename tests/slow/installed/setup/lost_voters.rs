@@ -1,6 +1,9 @@
 //! The return of lost voters to a cluster that a standby has rescued.
 
-use super::machine::Machine;
+use std::fs;
+
+use super::super::repo_path;
+use super::machine::{Machine, stop};
 use super::require_tools;
 use support::bridge::bridged_hosts;
 use support::wait_for;
@@ -27,7 +30,12 @@ fn removed_voters_rejoin_without_the_first_machine() {
     for name in ["a", "b", "c"] {
         d.run_ok(&format!("ringrift-p2p voters remove {name}"));
     }
-    d.restart(&mut standby);
+
+    // The fixture has the marks of the lost voters, as a release has stored them at this point.
+    stop(&mut standby);
+    let marks = repo_path("tests/fixtures/1.3.6/removals");
+    d.write("/var/lib/ringrift-p2p/d/removals", &fs::read_to_string(marks).unwrap());
+    let _standby = d.start("ringrift-p2p run");
     d.wait_leader("d");
 
     let _returned = [&b, &c].map(|machine| machine.start("ringrift-p2p run"));

@@ -21,6 +21,7 @@ mod readme;
 mod rebuild;
 mod returns;
 mod shrinking;
+mod stored;
 mod workers;
 
 use core::time::Duration;

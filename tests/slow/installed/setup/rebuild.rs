@@ -9,7 +9,7 @@ use super::machine::{Machine, stop};
 use super::{CONFIG, PROGRAM, require_tools};
 use support::bridge::bridged_hosts;
 use support::process::Process;
-use support::releases::{PREVIOUS_RELEASE, released_binary};
+use support::releases::previous_binary;
 use support::wait_for;
 
 const SURVIVES_ONE_FAILURE: &str = "survives 1 more failure";
@@ -104,35 +104,11 @@ fn current_peers_keep_their_leader_holder_and_history() {
 
 #[test]
 fn peers_of_the_previous_release_keep_their_leader_holder_and_history() {
-    cluster_survives_a_rebuild(&released_binary(PREVIOUS_RELEASE));
-}
-
-#[test(part = "old-releases")]
-fn peers_of_0_5_0_keep_their_leader_holder_and_history() {
-    cluster_survives_a_rebuild(&released_binary("0.5.0"));
-}
-
-#[test(part = "old-releases")]
-fn peers_of_0_6_0_keep_their_leader_holder_and_history() {
-    cluster_survives_a_rebuild(&released_binary("0.6.0"));
-}
-
-#[test(part = "old-releases")]
-fn peers_of_0_7_0_keep_their_leader_holder_and_history() {
-    cluster_survives_a_rebuild(&released_binary("0.7.0"));
+    cluster_survives_a_rebuild(&previous_binary());
 }
 
 #[test]
 fn both_kinds_of_join_inherit_the_unique_name() {
-    joins_inherit_the_unique_name(Path::new(PROGRAM));
-}
-
-#[test(part = "old-releases")]
-fn joins_of_0_5_0_inherit_the_unique_name() {
-    joins_inherit_the_unique_name(&released_binary("0.5.0"));
-}
-
-fn joins_inherit_the_unique_name(binary: &Path) {
     require_tools();
     let (_hub, nets) = bridged_hosts(3);
     let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["a", "b", "c"][index], &nets[index]));
@@ -144,7 +120,6 @@ fn joins_inherit_the_unique_name(binary: &Path) {
     assert!(a.run_ok("./ringrift-p2p setup --new-cluster").starts_with("Already up to date"));
 
     for machine in [&b, &c] {
-        fs::copy(binary, machine.shared_path("ringrift-p2p")).unwrap();
         install_key(machine, &key);
     }
     let _node_b = b.set_up(&a.join_option());

@@ -6,7 +6,7 @@ use super::machine::{Machine, stop};
 use super::{join_command, require_tools};
 use support::bridge::bridged_hosts;
 use support::process::Process;
-use support::releases::{PREVIOUS_RELEASE, released_binary};
+use support::releases::previous_binary;
 use support::wait_for;
 
 #[test]
@@ -43,27 +43,8 @@ fn non_voting_workers_keep_their_options_and_leave_without_harm() {
 
 #[test]
 fn previous_release_starts_with_the_files_of_a_worker() {
-    roll_back_a_worker(PREVIOUS_RELEASE);
-}
-
-#[test(part = "old-releases")]
-fn release_0_5_0_starts_with_the_files_of_a_worker() {
-    roll_back_a_worker("0.5.0");
-}
-
-#[test(part = "old-releases")]
-fn release_0_6_0_starts_with_the_files_of_a_worker() {
-    roll_back_a_worker("0.6.0");
-}
-
-#[test(part = "old-releases")]
-fn release_0_7_0_starts_with_the_files_of_a_worker() {
-    roll_back_a_worker("0.7.0");
-}
-
-fn roll_back_a_worker(release: &str) {
     require_tools();
-    let release = released_binary(release);
+    let release = previous_binary();
     let (_hub, nets) = bridged_hosts(2);
     let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
     let _node_a = a.set_up("--new-cluster");

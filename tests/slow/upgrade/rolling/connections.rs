@@ -8,7 +8,7 @@ use super::replace;
 use crate::upgrade::{ALL, LONG_LEASE};
 use support::clients::{self, write};
 use support::cluster::{Cluster, on_loopback};
-use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
+use support::releases::{current_binary, previous_binary};
 use support::{NAMES, wait_for};
 
 /// Makes `leader` the leader. Checks that every node can reach the service on its host, and can
@@ -31,16 +31,7 @@ fn assert_all_reach(cluster: &Cluster, leader: usize) {
 
 #[test]
 fn forward_and_commands_work_beside_the_previous_release() {
-    upgrade_and_roll_back(PREVIOUS_RELEASE);
-}
-
-#[test(part = "old-releases")]
-fn forward_and_commands_work_beside_0_2_0() {
-    upgrade_and_roll_back("0.2.0");
-}
-
-fn upgrade_and_roll_back(release: &str) {
-    let (old_binary, new_binary) = (released_binary(release), current_binary());
+    let (old_binary, new_binary) = (previous_binary(), current_binary());
     let mut cluster = on_loopback(5, LONG_LEASE);
     cluster.encrypt();
     cluster.config.append("forward: {16379: 6379}\n");

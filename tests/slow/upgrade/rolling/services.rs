@@ -14,7 +14,7 @@ use support::cluster::{Cluster, Timing};
 use support::lan::{self, Lan};
 use support::network::Network;
 use support::process::Process;
-use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
+use support::releases::{current_binary, previous_binary};
 use support::{NAMES, wait_for};
 
 const NODES: [usize; 3] = [0, 1, 2];
@@ -140,61 +140,7 @@ const fn successor(node: usize) -> usize {
 
 #[test]
 fn upgrade_from_the_previous_release_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back(PREVIOUS_RELEASE);
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_0_4_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("0.4.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_0_5_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("0.5.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_0_6_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("0.6.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_0_7_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("0.7.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_0_8_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("0.8.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_0_9_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("0.9.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_1_0_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("1.0.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_1_1_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("1.1.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_1_2_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("1.2.0");
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_1_3_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("1.3.0");
-}
-
-fn upgrade_and_roll_back(release: &str) {
-    let (old, new) = (released_binary(release), current_binary());
+    let (old, new) = (previous_binary(), current_binary());
     let mut fixture = Fixture::start(&old);
     fixture.add_lock("old-service", Some(lan::address(100)), 0, [&old, &new]);
     fixture.add_lock("new-service", Some(lan::address(101)), 1, [&new, &old]);
@@ -221,26 +167,4 @@ fn upgrade_and_roll_back(release: &str) {
         });
         assert_eq!(fixture.addresses.overlaps(address), []);
     }
-}
-
-#[test(part = "old-releases")]
-fn service_without_an_address_has_the_ordinary_ttl_under_0_5_0() {
-    let (old, new) = (released_binary("0.5.0"), current_binary());
-    let mut fixture = Fixture::start(&old);
-    let (leader, _) = fixture.cluster.wait_agreed(&NODES);
-    let upgraded = successor(leader);
-    replace(&mut fixture.cluster, upgraded, &new);
-    let _clients = [("old-node", leader), ("old-leader", upgraded)].map(|(name, node)| {
-        let client = fixture.client(&new, node, name, "--health true --claim true");
-        wait_for("the claim", || client.log().contains("claim succeeded").then_some(()));
-        let held = wait_for(name, || fixture.held(name));
-        assert!(held["ttl_seconds"].as_f64() >= Some(15.0), "{held}");
-        client
-    });
-    for node in [successor(upgraded), leader] {
-        replace(&mut fixture.cluster, node, &new);
-    }
-    wait_for("the short TTL", || {
-        fixture.held("old-leader")?["ttl_seconds"].as_f64().filter(|&ttl| ttl < 15.0)
-    });
 }

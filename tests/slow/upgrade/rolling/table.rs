@@ -10,7 +10,7 @@ use super::{assert_all_decoded, replace};
 use crate::upgrade::{ALL, LONG_LEASE, get_json};
 use support::cluster::{Cluster, on_loopback};
 use support::process::Process;
-use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
+use support::releases::{current_binary, previous_binary};
 use support::wait_for;
 
 /// Appends the token to the file named after the lock.
@@ -23,15 +23,15 @@ struct Workload {
     locks: Vec<(String, [Process; 2])>,
     /// The jobs that have run, as `/jobs` first reported them.
     history: Vec<Value>,
-    /// The binaries of the earlier release and of this one.
+    /// The binaries of the previous release and of this one.
     binaries: [PathBuf; 2],
     cluster: Cluster,
 }
 
 impl Workload {
-    /// Starts all voters with `release`. Node 0 leads.
-    fn start(release: &str) -> Self {
-        let binaries = [released_binary(release), current_binary()];
+    /// Starts all voters with the previous release. Node 0 leads.
+    fn start() -> Self {
+        let binaries = [previous_binary(), current_binary()];
         let mut cluster = on_loopback(5, LONG_LEASE);
         ALL.into_iter().for_each(|node| cluster.start_binary(node, &binaries[0]));
         cluster.wait_settled();
@@ -101,7 +101,7 @@ impl Workload {
             let token = lock.and_then(|lock| lock["token"].as_u64());
             assert_eq!(self.tokens(name), [token.expect("the lock is held")], "{name}");
         }
-        assert_all_decoded(&self.cluster, /* allows_unknown_kinds */ false);
+        assert_all_decoded(&self.cluster);
     }
 
     /// Installs `binary` on every voter, and moves leadership from `leader` to `successor` when
@@ -135,19 +135,10 @@ fn summarize(response: &Value) -> Vec<Value> {
     summary
 }
 
+/// Each release leads while the other runs on some voters, and reads the files of the other.
 #[test]
 fn upgrade_from_the_previous_release_and_rollback_keep_holders_and_history() {
-    upgrade_and_roll_back(PREVIOUS_RELEASE);
-}
-
-#[test(part = "old-releases")]
-fn upgrade_from_0_3_0_and_rollback_keep_holders_and_history() {
-    upgrade_and_roll_back("0.3.0");
-}
-
-/// Each release leads while the other runs on some voters, and reads the files of the other.
-fn upgrade_and_roll_back(release: &str) {
-    let mut workload = Workload::start(release);
+    let mut workload = Workload::start();
     let watch = workload.cluster.watch();
     let [old_binary, new_binary] = workload.binaries.clone();
     workload.check(0);
