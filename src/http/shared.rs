@@ -7,12 +7,12 @@ use ringrift_proto::locks::LockCommand;
 use ringrift_proto::node::{Command, Reply, Status};
 use ringrift_proto::time::Instant;
 use ringrift_wire::LockName;
+use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::{mpsc, oneshot};
 
 use super::known_locks::KnownLocks;
-use crate::peer::sealed_json::Random;
 use crate::peer::{Incoming, Peers};
 use crate::state::NodeInfo;
 use crate::telemetry::Metrics;
@@ -58,7 +58,7 @@ pub struct Shared {
     pub peers: Arc<Peers>,
     /// The local view of lock holders.
     pub locks: Arc<KnownLocks>,
-    pub random: Random,
+    pub random: fn() -> io::Result<u64>,
     /// Whether connections from localhost may originate on other hosts, through a local relay.
     pub shares_localhost: Arc<AtomicBool>,
     /// Whether the admin token is configured, but empty. That restricts commands like a token that

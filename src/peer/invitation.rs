@@ -4,18 +4,23 @@
 //! A token is `ADDRESS[,ADDRESS]/SECRET`. The secret is derived from the first gossip key and the
 //! minute at which it expires, so every node can verify it and none has to store it.
 //!
+//! The exchange is one HTTP request and its response, which carry the [`noise`](super::noise)
+//! handshake with the secret as its pre-shared key:
+//!
 //! ```text
-//! joiner -> node   ephemeral X25519 public key, name, address   encrypted with the secret
-//! joiner <- node   ephemeral X25519 public key                  encrypted with the secret
-//!                  configuration and gossip key                 encrypted with the secret and the shared key
+//! joiner -> node   first handshake message    name and address
+//! joiner <- node   second handshake message
+//!                  encrypted records          configuration and gossip key
 //! ```
 //!
 //! Invariants:
 //! 1. Creating a token requires a gossip key, and nodes reject tokens that are valid for longer
 //!    than [`MAX_TTL`].
-//! 2. The exchange has forward secrecy: a recording cannot be decrypted with a token that leaks
-//!    later, because both ephemeral keys are discarded.
+//! 2. The exchange has forward secrecy: a recorded response cannot be decrypted with a token that
+//!    leaks later, because both ephemeral keys are discarded.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
 use core::str::FromStr;
@@ -27,13 +32,17 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
-use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::sealed_json::{Random, open, seal};
+use super::noise::{Initiator, Responder};
+use super::secure_stream::SecureStream;
 use crate::config::scalar::strip_quotes;
 
 /// The route that receives join requests.
-pub const PATH: &str = "/join";
+pub const PATH: &str = "/join/v2";
+
+/// The Noise prologue, which separates a join from every other handshake.
+const PROLOGUE: &[u8] = b"ringrift-join/2";
 
 /// The default and longest lifetime of a token.
 pub const MAX_TTL: Duration = Duration::from_secs(3_600);
@@ -81,23 +90,9 @@ impl Secret {
         u64::try_from(self.0 >> PROOF_BITS).unwrap_or_default()
     }
 
-    /// Returns the key that protects the request and the key shares.
-    fn handshake_key(self) -> Key {
-        self.derive_key("question", [[0; 32]; 2])
-    }
-
-    /// Returns the key that protects the response, given the X25519 shared secret and the node's
-    /// public key.
-    fn response_key(self, shared: [u8; 32], node_public_key: [u8; 32]) -> Key {
-        self.derive_key("welcome", [shared, node_public_key])
-    }
-
-    fn derive_key(self, label: &str, context: [[u8; 32]; 2]) -> Key {
-        let digest = Sha256::new()
-            .chain_update(b"ringrift-p2p ")
-            .chain_update(label)
-            .chain_update(self.0.to_le_bytes())
-            .chain_update(context.concat());
+    /// Returns the key that authenticates the handshake.
+    fn key(self) -> Key {
+        let digest = Sha256::new_with_prefix(PROLOGUE).chain_update(self.0.to_le_bytes());
         Key::new(digest.finalize().into())
     }
 }
@@ -208,15 +203,6 @@ pub struct JoinRequest {
     /// The string that the machine currently sends on every connection to `address`, so that the
     /// node can verify the address.
     pub greeting: String,
-    /// `None` in a request from 0.2.0.
-    #[serde(default)]
-    pub options: Option<JoinOptions>,
-}
-
-/// The part of a [`JoinRequest`] that 0.2.0 neither sends nor reads.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct JoinOptions {
     /// Whether the machine can use the node's configuration file verbatim, because it stores its
     /// own name and address elsewhere.
     pub wants_same_file: bool,
@@ -231,7 +217,7 @@ pub struct JoinOptions {
 }
 
 /// The response to an accepted [`JoinRequest`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinResponse {
     /// The responding node.
     pub from: String,
@@ -239,19 +225,13 @@ pub struct JoinResponse {
     pub config: String,
     /// The contents of the machine's key file.
     pub keys: String,
-    /// Some members and their addresses. Empty in a response from 0.2.0, which lists them in
-    /// `config`.
-    #[serde(default)]
+    /// Some members and their addresses.
     pub seeds: BTreeMap<String, SocketAddr>,
     /// The address at which the node reached the machine.
-    #[serde(default)]
-    pub address: Option<IpAddr>,
+    pub address: IpAddr,
     /// Whether the node has further keys, as it does during a rotation. They are not sent.
-    #[serde(default)]
     pub has_other_keys: bool,
-    /// `None` in a response from a release before 1.2.0.
-    #[serde(default)]
-    pub voters: Option<CurrentVoters>,
+    pub voters: CurrentVoters,
 }
 
 /// The responding node's voter set, by which a machine recognizes the data of another cluster.
@@ -279,46 +259,24 @@ impl From<&VoterSet> for CurrentVoters {
 #[derive(Serialize, Deserialize)]
 struct RequestBody {
     /// The low bits of the secret's expiry minute.
-    #[serde(rename = "secret_of")]
     expiry_bits: u64,
-    /// A sealed [`KeyShare`] that carries the [`JoinRequest`].
-    #[serde(rename = "question")]
-    sealed: String,
-}
-
-/// One side's ephemeral public key, with a payload.
-#[derive(Serialize, Deserialize)]
-struct KeyShare<T> {
-    #[serde(rename = "half")]
-    public_key: [u8; 32],
-    #[serde(rename = "more")]
-    payload: T,
+    /// The first handshake message in Base64. Its payload is the [`JoinRequest`].
+    handshake: String,
 }
 
 /// The body of a join response.
 #[derive(Serialize, Deserialize)]
 struct ResponseBody {
-    /// A sealed [`KeyShare`] without a payload.
-    #[serde(rename = "half")]
-    key_share: String,
-    /// The sealed [`JoinResponse`].
-    #[serde(rename = "welcome")]
-    sealed: String,
-}
-
-/// Generates an ephemeral X25519 key pair, and returns the private and the public key.
-fn generate_key_pair(random: Random) -> io::Result<([u8; 32], [u8; 32])> {
-    let mut private_key = [0; 32];
-    for chunk in private_key.chunks_mut(8) {
-        chunk.copy_from_slice(&random()?.to_le_bytes());
-    }
-    Ok((private_key, x25519(private_key, X25519_BASEPOINT_BYTES)))
+    /// The second handshake message in Base64.
+    handshake: String,
+    /// A [`SecureStream`] in Base64. It carries the [`JoinResponse`], which may be too large for a
+    /// handshake message.
+    records: String,
 }
 
 /// The joining machine's side of an exchange that awaits its response.
 pub struct PendingJoin {
-    secret: Secret,
-    private_key: [u8; 32],
+    initiator: Initiator,
     /// The request body to send.
     pub body: String,
 }
@@ -328,30 +286,31 @@ impl PendingJoin {
     ///
     /// # Errors
     /// Fails if the system provides no randomness.
-    pub fn new(secret: Secret, request: &JoinRequest, random: Random) -> io::Result<Self> {
-        let (private_key, public_key) = generate_key_pair(random)?;
-        let share = KeyShare { public_key, payload: request };
-        let sealed = seal(&secret.handshake_key(), BlobKind::Command, &share, random)?;
+    pub fn new(secret: Secret, request: &JoinRequest) -> io::Result<Self> {
+        let payload = serde_json::to_vec(request)?;
+        let (initiator, message) = Initiator::start(&secret.key(), PROLOGUE, &payload)
+            .map_err(|error| io::Error::other(error.to_string()))?;
         let body =
-            serde_json::to_string(&RequestBody { expiry_bits: secret.expiry_bits(), sealed })?;
-        Ok(Self { secret, private_key, body })
+            RequestBody { expiry_bits: secret.expiry_bits(), handshake: STANDARD.encode(message) };
+        Ok(Self { initiator, body: serde_json::to_string(&body)? })
     }
 
     /// Decrypts the response. Returns `None` if the responder does not know the secret.
-    #[must_use]
-    pub fn open_response(&self, response: &[u8]) -> Option<JoinResponse> {
-        let ResponseBody { key_share, sealed } = serde_json::from_slice(response).ok()?;
-        let KeyShare { public_key, payload: () } =
-            open(&self.secret.handshake_key(), BlobKind::Reply, key_share.as_bytes())?;
-        let key = self.secret.response_key(x25519(self.private_key, public_key), public_key);
-        open(&key, BlobKind::Reply, sealed.as_bytes())
+    pub async fn open_response(self, body: &[u8]) -> Option<JoinResponse> {
+        let ResponseBody { handshake, records } = serde_json::from_slice(body).ok()?;
+        let (session, _) = self.initiator.finish(&STANDARD.decode(handshake).ok()?).ok()?;
+
+        let records = STANDARD.decode(records).ok()?;
+        let mut stream = SecureStream::new(records.as_slice(), session, Vec::new());
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).await.ok()?;
+        serde_json::from_slice(&response).ok()
     }
 }
 
 /// The node's side of an exchange: an authenticated join request.
 pub(crate) struct IncomingJoin {
-    secret: Secret,
-    joiner_key: [u8; 32],
+    responder: Responder,
     pub(crate) request: JoinRequest,
     /// The minute at which the request's secret expires.
     pub(crate) expiry_minute: u64,
@@ -360,26 +319,30 @@ pub(crate) struct IncomingJoin {
 impl IncomingJoin {
     /// Decrypts a request. Returns `None` if its secret was not derived from `key`.
     pub(crate) fn open(key: &Key, now: SystemTime, body: &[u8]) -> Option<Self> {
-        let RequestBody { expiry_bits, sealed } = serde_json::from_slice(body).ok()?;
-        let expiry = expand_minute(expiry_bits, now);
-        let secret = Secret::derive(key, expiry);
-        let KeyShare { public_key, payload } =
-            open(&secret.handshake_key(), BlobKind::Command, sealed.as_bytes())?;
-        Some(Self { secret, joiner_key: public_key, request: payload, expiry_minute: expiry })
+        let RequestBody { expiry_bits, handshake } = serde_json::from_slice(body).ok()?;
+        let expiry_minute = expand_minute(expiry_bits, now);
+        let secret = Secret::derive(key, expiry_minute);
+
+        let message = STANDARD.decode(handshake).ok()?;
+        let (responder, payload) = Responder::start(&secret.key(), PROLOGUE, &message).ok()?;
+        let request = serde_json::from_slice(&payload).ok()?;
+        Some(Self { responder, request, expiry_minute })
     }
 
     /// Encrypts the response, and returns the body to send.
-    pub(crate) fn seal_response(
-        &self,
-        response: &JoinResponse,
-        random: Random,
-    ) -> io::Result<String> {
-        let (private_key, public_key) = generate_key_pair(random)?;
-        let key = self.secret.response_key(x25519(private_key, self.joiner_key), public_key);
-        let sealed = seal(&key, BlobKind::Reply, response, random)?;
-        let share = KeyShare { public_key, payload: () };
-        let key_share = seal(&self.secret.handshake_key(), BlobKind::Reply, &share, random)?;
-        Ok(serde_json::to_string(&ResponseBody { key_share, sealed })?)
+    pub(crate) async fn seal_response(self, response: &JoinResponse) -> io::Result<String> {
+        let (session, message) =
+            self.responder.finish(b"").map_err(|error| io::Error::other(error.to_string()))?;
+
+        let mut stream = SecureStream::new(Vec::new(), session, Vec::new());
+        stream.write_all(&serde_json::to_vec(response)?).await?;
+        stream.shutdown().await?;
+
+        let body = ResponseBody {
+            handshake: STANDARD.encode(message),
+            records: STANDARD.encode(stream.get_ref()),
+        };
+        Ok(serde_json::to_string(&body)?)
     }
 }
 
@@ -404,12 +367,7 @@ pub(crate) fn format_key_file(key: &Key, digits: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use core::sync::atomic::{AtomicU64, Ordering};
-
-    fn random() -> io::Result<u64> {
-        static NEXT: AtomicU64 = AtomicU64::new(1);
-        Ok(NEXT.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed))
-    }
+    use crate::config::MAX_FILE_BYTES;
 
     fn end_of_minute(minute: u64) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(minute * 60 + 59)
@@ -461,43 +419,67 @@ mod tests {
         );
     }
 
-    #[test]
-    fn only_the_requester_can_decrypt_the_response() {
-        let key = Key::new([1; 32]);
-        let secret = Secret::new(&key, end_of_minute(29_000_000), MAX_TTL);
-        let request = JoinRequest {
-            options: None,
+    fn request() -> JoinRequest {
+        JoinRequest {
             name: "b".to_owned(),
             address: "10.0.0.2:8770".parse().unwrap(),
             key_file: "/etc/ringrift/keys".into(),
             greeting: "x".to_owned(),
-        };
-        let response = JoinResponse {
-            from: "a".into(),
-            config: "voters: [a]".into(),
-            keys: "k".into(),
-            ..JoinResponse::default()
-        };
-        let pending = PendingJoin::new(secret, &request, random).unwrap();
-        let received = IncomingJoin::open(&key, end_of_minute(29_000_001), pending.body.as_bytes());
-        let received = received.unwrap();
-        assert_eq!((&received.request, received.expiry_minute), (&request, 29_000_060));
-        let body = received.seal_response(&response, random).unwrap();
-        assert_eq!(pending.open_response(body.as_bytes()), Some(response));
-        let eavesdropper = PendingJoin::new(secret, &request, random).unwrap();
-        assert_eq!(
-            eavesdropper.open_response(body.as_bytes()),
-            None,
-            "the token alone is not enough"
-        );
-        assert!(
-            IncomingJoin::open(
-                &Key::new([2; 32]),
-                end_of_minute(29_000_001),
-                pending.body.as_bytes()
-            )
-            .is_none()
-        );
-        assert!(IncomingJoin::open(&key, end_of_minute(29_000_001), b"{}").is_none());
+            wants_same_file: true,
+            is_name_explicit: false,
+            is_address_explicit: false,
+            replaces: None,
+            is_dry_run: false,
+        }
+    }
+
+    fn response(config: String) -> JoinResponse {
+        JoinResponse {
+            from: "a".to_owned(),
+            config,
+            keys: "k".to_owned(),
+            seeds: BTreeMap::new(),
+            address: request().address.ip(),
+            has_other_keys: false,
+            voters: CurrentVoters::from(&VoterSet::default()),
+        }
+    }
+
+    /// Starts an exchange with a token of the cluster whose key consists of ones.
+    fn start() -> PendingJoin {
+        let secret = Secret::new(&Key::new([1; 32]), end_of_minute(29_000_000), MAX_TTL);
+        PendingJoin::new(secret, &request()).unwrap()
+    }
+
+    fn receive(key_byte: u8, body: &str) -> Option<IncomingJoin> {
+        IncomingJoin::open(&Key::new([key_byte; 32]), end_of_minute(29_000_001), body.as_bytes())
+    }
+
+    #[test]
+    fn request_opens_only_with_the_key_of_its_token() {
+        let body = start().body;
+        let received = receive(1, &body).unwrap();
+        assert_eq!((received.request, received.expiry_minute), (request(), 29_000_060));
+        assert!(receive(2, &body).is_none());
+        assert!(receive(1, "{}").is_none());
+    }
+
+    #[tokio::test]
+    async fn only_the_requester_can_decrypt_the_response() {
+        let pending = start();
+        let response = response("voters: [a]".to_owned());
+        let body = receive(1, &pending.body).unwrap().seal_response(&response).await.unwrap();
+
+        let eavesdropped = start().open_response(body.as_bytes()).await;
+        assert_eq!(eavesdropped, None, "the token alone is not enough");
+        assert_eq!(pending.open_response(body.as_bytes()).await, Some(response));
+    }
+
+    #[tokio::test]
+    async fn response_carries_the_largest_configuration() {
+        let pending = start();
+        let response = response("#".repeat(MAX_FILE_BYTES as usize));
+        let body = receive(1, &pending.body).unwrap().seal_response(&response).await.unwrap();
+        assert!(pending.open_response(body.as_bytes()).await == Some(response));
     }
 }

@@ -27,7 +27,6 @@ use super::sealed_json::{open, seal};
 use super::upgrade::{self, Head};
 use super::{Authenticated, Channel, Peers, Purpose, Refusal, Sequence, StreamOrigin};
 use crate::config::PlaintextPolicy;
-use crate::system::entropy::random_u64;
 
 /// The route that receives sealed commands.
 pub const COMMAND_PATH: &str = "/command";
@@ -98,7 +97,7 @@ impl KeylessCommand {
     /// Fails if the system provides no randomness.
     pub fn seal_response(&self, status: StatusCode, body: String) -> io::Result<String> {
         let response = SealedResponse { counter: self.counter, status: status.as_u16(), body };
-        seal(&self.key, BlobKind::Reply, &response, random_u64)
+        seal(&self.key, BlobKind::Reply, &response)
     }
 }
 
@@ -160,7 +159,7 @@ impl Peers {
             path: path.to_owned(),
             body,
         };
-        Ok((seal(key, BlobKind::Command, &request, random_u64)?, request.counter))
+        Ok((seal(key, BlobKind::Command, &request)?, request.counter))
     }
 
     pub(super) async fn forward_command_keyless(

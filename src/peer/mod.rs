@@ -50,7 +50,7 @@ mod reader;
 pub mod replay;
 mod request_first;
 mod revocation;
-pub mod sealed_json;
+mod sealed_json;
 mod secrets;
 pub mod secure_stream;
 pub mod upgrade;

@@ -1,5 +1,4 @@
-//! JSON values encrypted with a shared key, as Base64 text. Join requests and the keyless protocol
-//! use this format.
+//! JSON values encrypted with a shared key, as Base64 text, for the keyless protocol.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,22 +7,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io;
 
-/// A source of random numbers.
-pub type Random = fn() -> io::Result<u64>;
+use crate::system::entropy::random_u64;
 
 /// Encrypts a value under a random nonce.
 ///
 /// # Errors
-/// Fails if `random` fails or the value cannot be represented as JSON.
-pub fn seal(
-    key: &Key,
-    kind: BlobKind,
-    value: &impl Serialize,
-    random: Random,
-) -> io::Result<String> {
+/// Fails if the system provides no randomness or the value cannot be represented as JSON.
+pub fn seal(key: &Key, kind: BlobKind, value: &impl Serialize) -> io::Result<String> {
     let mut nonce = [0; 16];
-    nonce[..8].copy_from_slice(&random()?.to_le_bytes());
-    nonce[8..].copy_from_slice(&random()?.to_le_bytes());
+    nonce[..8].copy_from_slice(&random_u64()?.to_le_bytes());
+    nonce[8..].copy_from_slice(&random_u64()?.to_le_bytes());
     Ok(STANDARD.encode(key.seal_blob(kind, nonce, &serde_json::to_vec(value)?)))
 }
 

@@ -123,7 +123,7 @@ fn keyless_request_is_refused_under_deny_and_is_single_use() {
 fn detects_newer_keyless_request_version() {
     let newer_request = serde_json::json!({ "version": 2, "orders": [1, 2] });
     let kind = ringrift_wire::BlobKind::Command;
-    let sealed = sealed_json::seal(&keys(&[1])[0], kind, &newer_request, || Ok(7)).unwrap();
+    let sealed = sealed_json::seal(&keys(&[1])[0], kind, &newer_request).unwrap();
     let opened = leader(&[1], None).open_keyless_command(sealed.as_bytes());
     assert_eq!(opened.err(), Some(CommandError::Unsupported));
 }

@@ -139,7 +139,7 @@ impl<'a> Join<'a> {
 
         let config = parse_config(&response.config)?;
         if let Some(data) = KeptData::find(layout, &config, name) {
-            data.check_join(&config, self.token, &admission)?;
+            data.check_join(&config, &response.voters)?;
         }
 
         let Admission { local, response } = admission;
@@ -251,12 +251,12 @@ pub(super) fn bootstrap_step(context: Context<'_>, name: NodeId) -> Result<Step,
 #[cfg(test)]
 mod tests {
     use super::super::fixtures::{
-        BROKEN_HOOK, FOREIGN_IP, Fixture, OWN_IP, assert_fails, id, no_options,
+        BROKEN_HOOK, FOREIGN_IP, Fixture, admission, assert_fails, id, no_options,
     };
     use super::super::options::SetupOptions;
     use super::*;
     use crate::exit::Exit;
-    use crate::peer::invitation::{JoinResponse, Secret};
+    use crate::peer::invitation::Secret;
 
     const CONFIG: &str = "voters: [a]\nhosts: {a: 127.0.0.1}\n";
 
@@ -276,8 +276,7 @@ mod tests {
     fn join(fixture: &Fixture, options: &SetupOptions, config: &str) -> Result<Plan, Failure> {
         let secret = Secret::derive(&ringrift_wire::Key::new([7; 32]), 0);
         let token = Invitation { nodes: Vec::new(), secret };
-        let response = JoinResponse { config: config.to_owned(), ..JoinResponse::default() };
-        let admission = Admission { local: LocalNode::new(id("b"), OWN_IP), response };
+        let admission = admission(id("b"), config);
         fixture.plan(options, |context| Join::new(context, &token)?.plan(admission))
     }
 

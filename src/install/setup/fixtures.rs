@@ -1,11 +1,13 @@
 //! An unprivileged installation in a temporary directory, for testing the planners.
 
 use core::net::{IpAddr, Ipv4Addr};
-use ringrift_wire::NodeId;
+use ringrift_wire::{NodeId, VoterSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use tempfile::TempDir;
 
+use super::join::Admission;
 use super::layout::Layout;
 use super::member_options::Member;
 use super::options::SetupOptions;
@@ -13,6 +15,7 @@ use super::plan::{Context, Plan};
 use super::steps::{DesiredFile, Manifest};
 use crate::config::local::LocalNode;
 use crate::exit::{Exit, Failure};
+use crate::peer::invitation::{CurrentVoters, JoinResponse};
 
 /// An address that every machine has.
 pub(super) const OWN_IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -24,6 +27,20 @@ pub(super) const BROKEN_HOOK: &str = "hooks: {on_gain: [/nonexistent/hook]}\n";
 
 pub(super) fn id(name: &str) -> NodeId {
     name.parse().unwrap()
+}
+
+/// Returns the admission of `name` by a cluster that has sent `config`.
+pub(super) fn admission(name: NodeId, config: &str) -> Admission {
+    let response = JoinResponse {
+        from: "a".to_owned(),
+        config: config.to_owned(),
+        keys: String::new(),
+        seeds: BTreeMap::new(),
+        address: OWN_IP,
+        has_other_keys: false,
+        voters: CurrentVoters::from(&VoterSet::default()),
+    };
+    Admission { local: LocalNode::new(name, OWN_IP), response }
 }
 
 /// Returns the options of a `setup` without arguments.

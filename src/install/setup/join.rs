@@ -22,9 +22,7 @@ use crate::exit::{Exit, Failure};
 use crate::node_client::{HttpError, NodeUrl, block_on, failure, parse, request};
 use crate::peer::dial::Proxy;
 use crate::peer::endpoint::Endpoint;
-use crate::peer::invitation::{
-    self, Invitation, JoinOptions, JoinRequest, JoinResponse, PendingJoin,
-};
+use crate::peer::invitation::{self, Invitation, JoinRequest, JoinResponse, PendingJoin};
 use crate::system::entropy;
 use crate::terminal::ScopedThread;
 
@@ -71,20 +69,17 @@ pub(super) fn request_admission(
     let explicit_address = request.address.or(tailscale_address);
     let address = machine::address(explicit_address, inviter)?;
 
-    let join_options = JoinOptions {
-        // After a rollback to 0.2.0, an unprivileged node finds its name only under `hosts`.
-        wants_same_file: layout.start_method != StartMethod::User,
-        is_name_explicit: options.node.is_some() || request.replaces == Some(request.name),
-        is_address_explicit: explicit_address.is_some(),
-        replaces: request.replaces.map(|old| old.to_string()),
-        is_dry_run: options.dry_run,
-    };
     let join_request = JoinRequest {
         name: request.name.to_string(),
         address: SocketAddr::new(address, DEFAULT_PORT),
         key_file: layout.key_file.clone(),
         greeting: format!("{:016x}", entropy::random_u64()?),
-        options: Some(join_options),
+        // An unprivileged node has no `node-id` file, so its configuration lists it under `hosts`.
+        wants_same_file: layout.start_method != StartMethod::User,
+        is_name_explicit: options.node.is_some() || request.replaces == Some(request.name),
+        is_address_explicit: explicit_address.is_some(),
+        replaces: request.replaces.map(|old| old.to_string()),
+        is_dry_run: options.dry_run,
     };
 
     let timeout = if options.dry_run { Duration::ZERO } else { JOIN_TIMEOUT };
@@ -92,7 +87,7 @@ pub(super) fn request_admission(
     let local = LocalNode {
         seeds: response.seeds.clone(),
         proxy: request.proxy.clone(),
-        ..LocalNode::new(request.name, response.address.unwrap_or(address))
+        ..LocalNode::new(request.name, response.address)
     };
     Ok(Admission { local, response })
 }
@@ -148,7 +143,7 @@ fn send_once(
     join_request: &JoinRequest,
     proxy: Option<&Arc<Proxy>>,
 ) -> Result<JoinResponse, Failure> {
-    let handshake = PendingJoin::new(token.secret, join_request, entropy::random_u64)?;
+    let handshake = PendingJoin::new(token.secret, join_request)?;
     let mut last_error = None;
     for node in &token.nodes {
         let url = NodeUrl::from_arg(node)?.through(proxy.cloned());
@@ -167,15 +162,16 @@ fn send_once(
 
         match request(&url, &Method::POST, invitation::PATH, handshake.body.clone(), None) {
             Ok((StatusCode::OK, body)) => {
-                return handshake.open_response(&body).ok_or_else(|| {
+                return block_on(handshake.open_response(&body))?.ok_or_else(|| {
                     Failure::refused(format!("the server at {addr} does not recognize this token"))
                         .nothing_changed()
                 });
             }
             Ok((StatusCode::NOT_FOUND, _)) => {
                 return Err(Failure::refused(format!(
-                    "the node at {addr} runs an earlier release: upgrade it first"
-                )));
+                    "the node at {addr} runs an earlier release, which this one cannot join: upgrade \
+                     that node first, or use a token from an upgraded node"
+                )).nothing_changed());
             }
             Ok((_, body)) => {
                 let refusal = parse::<ErrorResponse>(&body).map_err(|error| {

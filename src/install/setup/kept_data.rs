@@ -14,12 +14,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use super::join::{Admission, fetch_status};
 use super::layout::Layout;
 use super::refuse;
 use crate::config::{BOOTSTRAP_MARKER, Config};
 use crate::exit::Failure;
-use crate::peer::invitation::{CurrentVoters, Invitation, unix_minute};
+use crate::peer::invitation::{CurrentVoters, unix_minute};
 use crate::store;
 
 /// A data directory that ties the node `name` to some cluster.
@@ -81,21 +80,23 @@ impl KeptData {
     pub(super) fn check_join(
         &self,
         config: &Config,
-        token: &Invitation,
-        admission: &Admission,
+        current: &CurrentVoters,
     ) -> Result<(), Failure> {
         // The marker affects only a node that is the sole voter in its file.
         if self.voters.is_empty() && config.voters != [self.name] {
             return Ok(());
         }
 
-        let unix_now = unix_minute(SystemTime::now()) * 60;
-        match &admission.response.voters {
-            Some(current) if current.stores.is_empty() => self.check_file(config).map(drop),
-            Some(current) if self.may_join(&to_voter_set(current), unix_now) => Ok(()),
-            Some(current) => Err(self.refusal(&parse_names(current.stores.keys()))),
-            None => self.check_names(config, token, admission),
+        if current.stores.is_empty() {
+            return self.check_file(config).map(drop);
         }
+
+        let unix_now = unix_minute(SystemTime::now()) * 60;
+        let current = to_voter_set(current);
+        if self.may_join(&current, unix_now) {
+            return Ok(());
+        }
+        Err(self.refusal(&current.ids().collect::<Vec<_>>()))
     }
 
     fn may_join(&self, current: &VoterSet, unix_now: u64) -> bool {
@@ -121,38 +122,6 @@ impl KeptData {
         let is_earlier =
             stored.id.term <= current.id.term && stored.id.version < current.id.version;
         has_same_id && is_earlier && !would_prevail
-    }
-
-    /// Compares the voters' names, which is all that an inviter before 1.2.0 reveals. Its cluster
-    /// could adopt the voter set of any member, so a worker's data counts too.
-    fn check_names(
-        &self,
-        config: &Config,
-        token: &Invitation,
-        admission: &Admission,
-    ) -> Result<(), Failure> {
-        let is_voter = self.voters.contains(self.name);
-        if is_voter && !self.would_lead_alone() && self.is_described_by(config) {
-            return Ok(());
-        }
-
-        let Admission { local, response } = admission;
-        let Some(status) = fetch_status(token, &response.keys, local.proxy.as_deref()) else {
-            return Err(refuse(&format!(
-                "cannot tell whether the data in {} belongs to the cluster, because the inviting \
-                 node did not report its voters. Repeat this command",
-                self.directory.display()
-            )));
-        };
-
-        let current = parse_names(&status.voter_node_ids);
-        let is_own = if self.would_lead_alone() {
-            // The only voter of a cluster may rejoin through an observer, and then needs its data.
-            current == [self.name]
-        } else {
-            current.iter().any(|id| self.voters.contains(*id))
-        };
-        if is_own { Ok(()) } else { Err(self.refusal(&current)) }
     }
 
     fn would_lead_alone(&self) -> bool {
@@ -214,10 +183,6 @@ fn whose(voters: &[NodeId]) -> String {
         [only] => format!("whose only voter is {only}"),
         _ => format!("whose voters are {}", format_list(voters)),
     }
-}
-
-fn parse_names<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<NodeId> {
-    names.into_iter().filter_map(|name| name.parse().ok()).collect()
 }
 
 #[cfg(test)]

@@ -500,7 +500,7 @@ impl Rejoin<'_> {
         let Context { layout, manifest, .. } = self.machine.context;
         let config = &self.machine.config;
         if let Some(data) = KeptData::find(layout, config, self.request.name) {
-            data.check_join(config, self.token, &admission)?;
+            data.check_join(config, &admission.response.voters)?;
         }
 
         let mut local = LocalNode { witness: self.role == Role::Witness, ..admission.local };

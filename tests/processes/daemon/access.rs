@@ -33,7 +33,7 @@ const PASSWORD: &str = "hunter2";
 const PROBE_ROUTES: [&str; 3] = ["/health", "/leader", "/locks/NAME/leader"];
 
 /// The routes that authenticate the body of a request.
-const BODY_AUTHENTICATED_ROUTES: [&str; 2] = ["/command", "/join"];
+const BODY_AUTHENTICATED_ROUTES: [&str; 3] = ["/command", "/join", "/join/v2"];
 
 /// The routes to which any local user may POST.
 const LOCAL_USER_ROUTES: [&str; 3] = ["/election/trigger", "/election/start", "/locks/NAME"];
@@ -247,8 +247,8 @@ fn outsider_gets_only_probe_status_codes() {
         let response = send(&format!("POST {path}"));
         assert!(response.status >= 400 && !response.body.contains(NAMES[0]), "{}", response.body);
     }
-    assert!(send("POST /join").head.contains("www-authenticate"));
-    let mut guesses = core::iter::repeat_with(|| send("POST /join")).take(25);
+    assert!(send("POST /join/v2").head.contains("www-authenticate"));
+    let mut guesses = core::iter::repeat_with(|| send("POST /join/v2")).take(25);
     let rate_limited =
         guesses.find(|response| response.status == 429).expect("expected a rate limit");
     assert!(rate_limited.head.contains("retry-after: "), "{}", rate_limited.head);

@@ -160,7 +160,7 @@ election: {{lease: 10s, heartbeat_interval: 250ms, failback: false}}
 }
 
 /// Routes whose sample would only repeat another route's, or show nothing that a client can use.
-const WITHOUT_SAMPLE: [&str; 13] = [
+const WITHOUT_SAMPLE: [&str; 14] = [
     "/",
     "/command",
     "/election/clear_failures",
@@ -170,6 +170,7 @@ const WITHOUT_SAMPLE: [&str; 13] = [
     "/election/step_down",
     "/jobs/NAME",
     "/join",
+    "/join/v2",
     "/metrics/prometheus",
     "/work/restart",
     "/work/start",

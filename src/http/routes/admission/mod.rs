@@ -1,4 +1,4 @@
-//! `POST /join`: admits a machine that presents a valid join token.
+//! `POST /join/v2`: admits a machine that presents a valid join token.
 //!
 //! Invariants:
 //! 1. A rejected request changes nothing on either machine.
@@ -21,18 +21,18 @@ use ringrift_proto::node::{Command, Reply};
 use ringrift_proto::transport_choice;
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
+use tracing::warn;
 
 use crate::config::{self, LoadedConfig, MAX_FILE_BYTES, text};
 use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::net::encryption::keyring::Keyring;
 use crate::peer::invitation::{
-    CurrentVoters, IncomingJoin, JoinOptions, JoinRequest, JoinResponse, MAX_TTL, unix_minute,
+    CurrentVoters, IncomingJoin, JoinRequest, JoinResponse, MAX_TTL, unix_minute,
 };
 use join_conflicts::Applicant;
 
@@ -47,7 +47,7 @@ const MAX_VERBATIM_BYTES: usize = 256 << 10;
 const MAX_SEEDS: usize = 9;
 
 impl Server {
-    /// Serves `POST /join`.
+    /// Serves `POST /join/v2`.
     pub(in crate::http) async fn admit(
         &self,
         body: &[u8],
@@ -63,14 +63,7 @@ impl Server {
         let received = self.open_join_request(&keyring, now, body, source)?;
 
         let request = &received.request;
-        // A 0.2.0 node does not report whether its name and address were set explicitly.
-        let legacy_options = JoinOptions {
-            is_name_explicit: true,
-            is_address_explicit: true,
-            ..JoinOptions::default()
-        };
-        let options = request.options.as_ref().unwrap_or(&legacy_options);
-        let applicant = self.applicant(request, options, source).await?;
+        let applicant = self.applicant(request, source).await?;
         let Applicant { name, address, .. } = applicant;
         join_conflicts::check(
             &applicant,
@@ -80,10 +73,10 @@ impl Server {
         )?;
 
         let seed_nodes = self.seeds(name, address);
-        let config = self.config_for(&applicant, &seed_nodes, &request.key_file, options)?;
+        let config = self.config_for(&applicant, &seed_nodes, request)?;
 
-        self.reservations.reserve(&applicant, (shared.now)(), options.is_dry_run)?;
-        if !options.is_dry_run {
+        self.reservations.reserve(&applicant, (shared.now)(), request.is_dry_run)?;
+        if !request.is_dry_run {
             self.command(Command::Readmit { id: name }).await?;
         }
 
@@ -94,11 +87,11 @@ impl Server {
             config,
             keys,
             seeds,
-            address: Some(address.ip()),
+            address: address.ip(),
             has_other_keys: keyring.keys().len() > 1,
-            voters: Some(CurrentVoters::from(&*shared.status.load().voter_set)),
+            voters: CurrentVoters::from(&*shared.status.load().voter_set),
         };
-        let response = received.seal_response(&join_response, shared.random).map_err(|error| {
+        let response = received.seal_response(&join_response).await.map_err(|error| {
             HttpResponse::error(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 ErrorCode::Internal,
@@ -117,6 +110,22 @@ impl Server {
             ));
         }
         Ok(HttpResponse::text(StatusCode::OK, "application/json", response))
+    }
+
+    /// Serves `POST /join`, to which 1.3.6 sends its join requests.
+    ///
+    /// 1.3.6 prints the message of any error response except a 404, for which it would advise
+    /// upgrading this node instead.
+    pub(in crate::http) fn refuse_outdated_join(&self, source: IpAddr) -> HttpResponse {
+        let this_minute = unix_minute((self.shared.wall_clock)());
+        if !self.join_limiter.is_blocked(this_minute, source) {
+            self.join_limiter.record_failure(this_minute, source);
+            warn!(%source, "refused a join request from an earlier release; upgrade the joining machine");
+        }
+
+        let message = "the inviting node runs a newer release, which this one cannot join: upgrade \
+                       ringrift-p2p on this machine, and repeat this command";
+        HttpResponse::error(StatusCode::UPGRADE_REQUIRED, ErrorCode::OtherRelease, message)
     }
 
     /// Rejects a source that has sent too many invalid tokens (invariant 3).
@@ -167,13 +176,12 @@ impl Server {
     async fn applicant(
         &self,
         request: &JoinRequest,
-        options: &JoinOptions,
         source: IpAddr,
     ) -> Result<Applicant, HttpResponse> {
         let name = parse_name(&request.name)?;
-        let replaces = options.replaces.as_deref().map(parse_name).transpose()?;
-        let address = self.find_reachable_address(request, options, source).await?;
-        Ok(Applicant { name, address, is_name_explicit: options.is_name_explicit, replaces })
+        let replaces = request.replaces.as_deref().map(parse_name).transpose()?;
+        let address = self.find_reachable_address(request, source).await?;
+        Ok(Applicant { name, address, is_name_explicit: request.is_name_explicit, replaces })
     }
 
     /// Returns the seed nodes for a joining node: the voters, this node and a few standbys.
@@ -206,11 +214,11 @@ impl Server {
         &self,
         applicant: &Applicant,
         seed_nodes: &BTreeMap<NodeId, SocketAddr>,
-        key_file: &Path,
-        options: &JoinOptions,
+        request: &JoinRequest,
     ) -> Result<String, HttpResponse> {
         let running_config = &self.shared.info.config;
         let Applicant { name, address, .. } = *applicant;
+        let key_file = &request.key_file;
         let Some(path) = &running_config.path else {
             return Ok(running_config.for_joining_node(seed_nodes, (name, address), key_file));
         };
@@ -238,7 +246,7 @@ impl Server {
             return Err(HttpResponse::error(StatusCode::CONFLICT, ErrorCode::BadConfig, message));
         }
 
-        let is_verbatim = options.wants_same_file
+        let is_verbatim = request.wants_same_file
             && text.len() <= MAX_VERBATIM_BYTES
             && config.is_valid_for_joining_node(name, key_file);
         if is_verbatim {
@@ -252,11 +260,10 @@ impl Server {
     async fn find_reachable_address(
         &self,
         request: &JoinRequest,
-        options: &JoinOptions,
         source: IpAddr,
     ) -> Result<SocketAddr, HttpResponse> {
         let observed = SocketAddr::new(source.to_canonical(), request.address.port());
-        let should_try_observed = !options.is_address_explicit
+        let should_try_observed = !request.is_address_explicit
             && observed != request.address
             && !observed.ip().is_loopback();
 

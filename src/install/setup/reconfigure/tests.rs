@@ -3,14 +3,14 @@ use core::time::Duration;
 use ringrift_client::api::{KnownPeer, VoterInfo};
 
 use super::super::fixtures::{
-    BROKEN_HOOK, FOREIGN_IP, Fixture, OWN_IP, assert_fails, id, no_options,
+    BROKEN_HOOK, FOREIGN_IP, Fixture, OWN_IP, admission, assert_fails, id, no_options,
 };
 use super::super::keygen;
 use super::super::options::SetupOptions;
 use super::*;
 use crate::config::member_options::MemberOptions;
 use crate::exit::Exit;
-use crate::peer::invitation::{JoinResponse, Secret};
+use crate::peer::invitation::Secret;
 
 /// A configured machine, and the status of its node if that is running.
 struct Machine {
@@ -101,8 +101,7 @@ impl Machine {
     fn rejoin(&self, options: &SetupOptions) -> Result<(Plan, Option<IpAddr>), Failure> {
         self.choose(options, Some(&self.token()), |procedure| {
             let Procedure::Rejoin(rejoin) = procedure else { panic!("should rejoin") };
-            let local = LocalNode::new(rejoin.request.name, OWN_IP);
-            let plan = rejoin.plan(Admission { local, response: JoinResponse::default() })?;
+            let plan = rejoin.plan(admission(rejoin.request.name, ""))?;
             let preview = rejoin.preview();
             assert_eq!((preview.name, preview.replaces), (plan.name, plan.replaces));
             Ok((plan, rejoin.request.address))

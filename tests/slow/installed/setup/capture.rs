@@ -98,7 +98,7 @@ fn traffic_between_machines_reveals_nothing() {
         traffic[..end]
             .rsplit(' ')
             .next()
-            .filter(|path| !["/peer", "/join", "/health"].contains(path))
+            .filter(|path| !["/peer", "/join/v2", "/health"].contains(path))
     });
     assert_eq!(requests.collect::<Vec<_>>(), [""; 0], "requests in plaintext");
     let secrets = [

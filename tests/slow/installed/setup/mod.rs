@@ -26,11 +26,13 @@ mod workers;
 
 use core::time::Duration;
 use ringrift_p2p::internals::peer::invitation::{Invitation, Secret, parse_keys, unix_minute};
+use std::fs;
 use std::time::{Instant, SystemTime};
 
-use self::machine::Machine;
+use self::machine::{Machine, stop};
 use support::bridge::bridged_hosts;
 use support::harness::{needs, needs_root};
+use support::releases::previous_binary;
 use support::systemd::{SCRIPT_TIMEOUT, System};
 use support::{poll_until, wait_for};
 
@@ -160,6 +162,45 @@ fn failed_join_reports_cause_and_changes_nothing() {
     assert!(b.run_ok(&format!("tail -n1 {file}.old")).starts_with("# mine"));
     let joined = b.run_ok(&join_line);
     let _node_b = b.start(&joined);
+    b.wait_leader("a");
+}
+
+#[test]
+fn previous_release_is_told_to_upgrade_before_it_joins() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(2);
+    let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
+    fs::copy(previous_binary(), b.shared_path("old")).unwrap();
+    let node_a = a.set_up("--new-cluster");
+    let join_option = a.join_option();
+
+    b.assert_refused(&format!("./old setup {join_option}"), "upgrade ringrift-p2p on this machine");
+    wait_for("the warning", || node_a.log().contains("upgrade the joining machine").then_some(()));
+    assert!(!a.run_ok("ringrift-p2p members").contains("10.99.0.2"));
+
+    let _node_b = b.set_up(&join_option);
+}
+
+#[test]
+fn join_through_the_previous_release_asks_to_upgrade_that_node() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(2);
+    let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
+    fs::copy(previous_binary(), a.shared_path("old")).unwrap();
+    let old_join_line = join_command(&a.run_ok("./old setup --new-cluster"));
+    let (_, token) = old_join_line.rsplit_once(' ').unwrap();
+    let join_line = format!("./ringrift-p2p setup --join {token}");
+    let mut node_a = a.start("./old run");
+    a.wait_leader("a");
+
+    b.assert_refused(&join_line, "the node at 10.99.0.1:8770 runs an earlier release");
+    assert!(!a.run_ok("./old members").contains("10.99.0.2"));
+
+    // The token outlasts the upgrade of its node.
+    stop(&mut node_a);
+    let _node_a = a.start("./ringrift-p2p run");
+    a.wait_leader("a");
+    let _node_b = b.start(&b.run_ok(&join_line));
     b.wait_leader("a");
 }
 
