@@ -19,7 +19,6 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tower_service::Service as _;
 
-use super::bytewise::{BytewiseConnector, BytewiseStream};
 use super::known_hosts::KnownHosts;
 use crate::config::local_addrs::OwnAddress;
 
@@ -207,6 +206,9 @@ where
 }
 
 /// Opens a connection to the host of a URL.
+///
+/// The caller must write first, because a proxy handshake discards whatever arrives together with
+/// the proxy's reply.
 pub(super) async fn connect(to: &Uri, proxy: Option<&Intercept>) -> io::Result<TcpStream> {
     let to = to.clone();
     let Some(proxy) = proxy else {
@@ -219,8 +221,7 @@ pub(super) async fn connect(to: &Uri, proxy: Option<&Intercept>) -> io::Result<T
     } else {
         socks(proxy).call(to).await.map_err(|error| proxy_error(proxy, &error))?
     };
-    let BytewiseStream(stream) = stream.into_inner();
-    Ok(stream)
+    Ok(stream.into_inner())
 }
 
 fn connector() -> HttpConnector {
@@ -231,16 +232,16 @@ fn connector() -> HttpConnector {
     connector
 }
 
-fn socks(proxy: &Intercept) -> SocksV5<BytewiseConnector> {
-    let socks = SocksV5::new(proxy.uri().clone(), BytewiseConnector(connector()));
+fn socks(proxy: &Intercept) -> SocksV5<HttpConnector> {
+    let socks = SocksV5::new(proxy.uri().clone(), connector());
     match proxy.raw_auth() {
         Some((user, password)) => socks.with_auth(user.to_owned(), password.to_owned()),
         None => socks,
     }
 }
 
-fn tunnel(proxy: &Intercept) -> Tunnel<BytewiseConnector> {
-    let tunnel = Tunnel::new(proxy.uri().clone(), BytewiseConnector(connector()));
+fn tunnel(proxy: &Intercept) -> Tunnel<HttpConnector> {
+    let tunnel = Tunnel::new(proxy.uri().clone(), connector());
     match proxy.basic_auth() {
         Some(auth) => tunnel.with_auth(auth.clone()),
         None => tunnel,
@@ -309,7 +310,7 @@ mod tests {
     }
 
     /// Connects through a proxy that responds to each request with the next of `replies`, and
-    /// returns what can be read after the handshake.
+    /// returns the destination's response to a first message.
     async fn read_through_proxy(url_prefix: &str, replies: &[&[u8]]) -> String {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -319,19 +320,25 @@ mod tests {
                 assert_ne!(stream.read(&mut [0; 256]).await.unwrap(), 0);
                 stream.write_all(reply).await.unwrap();
             }
+            assert_eq!(stream.read_u8().await.unwrap(), b'?');
+            stream.write_all(b"hello").await.unwrap();
         };
         let proxy = Proxy::new(&format!("{url_prefix}{address}"), "").unwrap();
-        let ((), stream) = tokio::join!(serve, proxy.connect(address));
-        let mut text = String::new();
-        stream.unwrap().read_to_string(&mut text).await.unwrap();
-        text
+        let exchange = async {
+            let mut stream = proxy.connect(address).await.unwrap();
+            stream.write_u8(b'?').await.unwrap();
+            let mut text = String::new();
+            stream.read_to_string(&mut text).await.unwrap();
+            text
+        };
+        tokio::join!(serve, exchange).1
     }
 
     #[tokio::test]
-    async fn data_after_the_socks_reply_is_kept() {
+    async fn connects_through_a_socks_proxy() {
         let (ipv4, ipv6) = ([1, 0, 0, 0, 0], [4; 17]);
         for bound_address in [&ipv4[..], &ipv6, b"\x03\x05proxy"] {
-            let reply = [&[5, 0, 0], bound_address, &[0, 0], b"hello"].concat();
+            let reply = [&[5, 0, 0], bound_address, &[0, 0]].concat();
             assert_eq!(read_through_proxy("socks5://", &[&[5, 0], &reply]).await, "hello");
             let with_password: [&[u8]; 3] = [&[5, 2], &[1, 0], &reply];
             assert_eq!(read_through_proxy("socks5://user:secret@", &with_password).await, "hello");
@@ -339,8 +346,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn data_after_the_connect_reply_is_kept() {
-        let reply = b"HTTP/1.1 200 OK\r\nVia: 1.1 proxy\r\n\r\nhello";
+    async fn connects_through_an_http_proxy() {
+        let reply = b"HTTP/1.1 200 OK\r\nVia: 1.1 proxy\r\n\r\n";
         assert_eq!(read_through_proxy("http://", &[reply]).await, "hello");
     }
 }

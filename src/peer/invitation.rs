@@ -200,8 +200,8 @@ pub struct JoinRequest {
     pub address: SocketAddr,
     /// The path at which the machine will store the keys.
     pub key_file: PathBuf,
-    /// The string that the machine currently sends on every connection to `address`, so that the
-    /// node can verify the address.
+    /// The string that the machine currently sends in reply to the first byte of a connection to
+    /// `address`, so that the node can verify the address.
     pub greeting: String,
     /// Whether the machine can use the node's configuration file verbatim, because it stores its
     /// own name and address elsewhere.

@@ -17,7 +17,7 @@
 //! | `keyless`, `sealed_json` | the unencrypted protocol |
 //! | `invitation` | join tokens, and the exchange through which a joining machine gets the key |
 //! | `replay` | replay windows, for handshakes and datagrams |
-//! | `dial`, `bytewise`, `known_hosts` | TCP connections, directly or through a proxy |
+//! | `dial`, `known_hosts` | TCP connections, directly or through a proxy |
 //! | `other_sources` | repeats a refused read from this machine's other addresses |
 //! | `client`, `endpoint`, `request_first` | the HTTP client |
 //!
@@ -32,7 +32,6 @@
 //! 4. Open connections have their own session keys, so they outlast a change of the first key. They
 //!    are closed when the key that authenticated them is removed.
 
-mod bytewise;
 mod channel;
 pub mod client;
 mod commands;

@@ -5,8 +5,8 @@ use core::time::Duration;
 use hyper::{Method, StatusCode};
 use ringrift_client::api::{ErrorResponse, StatusResponse};
 use ringrift_wire::NodeId;
-use std::io::{self, Write as _};
-use std::net::TcpListener;
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
 use std::thread::sleep;
@@ -200,15 +200,48 @@ fn unreachable_failure(addr: &str, error: &HttpError) -> Failure {
     .nothing_changed()
 }
 
-/// Sends `greeting` on every incoming connection until the returned thread is dropped. The inviting
-/// node uses this to verify that it can reach this machine.
+/// Replies with `greeting` on every incoming connection until the returned thread is dropped. The
+/// inviting node uses this to verify that it can reach this machine.
 fn greet(listener: TcpListener, greeting: String) -> io::Result<ScopedThread> {
     listener.set_nonblocking(true)?;
     ScopedThread::spawn(move |stopped| {
+        let mut waiting = Vec::new();
         while stopped.recv_timeout(ACCEPT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            while let Ok((mut stream, _)) = listener.accept() {
-                let _ = stream.write_all(greeting.as_bytes());
+            while let Ok((stream, _)) = listener.accept() {
+                if stream.set_nonblocking(true).is_ok() {
+                    waiting.push(stream);
+                }
             }
+            waiting.retain_mut(|stream| {
+                reply(stream, &greeting).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+            });
         }
     })
+}
+
+/// Sends `greeting` once the node has sent a byte. An earlier greeting could be lost in the
+/// handshake of the node's proxy.
+fn reply(stream: &mut TcpStream, greeting: &str) -> io::Result<()> {
+    stream.read_exact(&mut [0])?;
+    stream.write_all(greeting.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn greeting_waits_for_the_node_and_not_for_other_connections() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let greeter = greet(listener, "hello".to_owned()).unwrap();
+        let mut silent = TcpStream::connect(address).unwrap();
+
+        let mut node = TcpStream::connect(address).unwrap();
+        node.write_all(b"\n").unwrap();
+        assert_eq!(io::read_to_string(node).unwrap(), "hello");
+
+        drop(greeter);
+        assert_eq!(silent.read(&mut [0]).unwrap(), 0);
+    }
 }

@@ -23,7 +23,7 @@ use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -299,10 +299,12 @@ impl Server {
         Err(HttpResponse::error(StatusCode::CONFLICT, ErrorCode::NotReached, message))
     }
 
-    /// Connects to `address` and checks that the joining node's greeting arrives.
+    /// Connects to `address` and checks that the joining node replies with its greeting.
     async fn connect_back(&self, request: &JoinRequest, address: SocketAddr) -> Result<(), String> {
         let read_greeting = async {
-            let stream = Arc::clone(self.shared.peers.dialer()).connect_anywhere(address).await?;
+            let mut stream =
+                Arc::clone(self.shared.peers.dialer()).connect_anywhere(address).await?;
+            stream.write_all(b"\n").await?;
             let mut greeting = String::new();
             stream.take(64).read_to_string(&mut greeting).await?;
             Ok::<_, std::io::Error>(greeting)
