@@ -5,7 +5,6 @@
 
 pub mod cli {
     pub use crate::cli::Arguments;
-    pub use crate::compat::cli::normalize_args;
 }
 
 pub mod config {

@@ -176,10 +176,6 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         return exit_with(reaper::run().map(|()| Exit::Success).map_err(failed));
     }
 
-    let arguments: Vec<OsString> = arguments.collect();
-    if let Some(failure) = compat::cli::removed_command(&arguments) {
-        return exit_with(Err(failure));
-    }
     match parse(compat::cli::normalize_args(arguments)) {
         Ok(arguments) => dispatch(arguments.command),
         Err(error) => {
@@ -231,7 +227,7 @@ fn command() -> Command {
     help::with_groups(Arguments::command())
 }
 
-fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Arguments, clap::Error> {
+fn parse(arguments: Vec<OsString>) -> Result<Arguments, clap::Error> {
     Arguments::from_arg_matches(&command().try_get_matches_from(arguments)?)
 }
 

@@ -8,7 +8,6 @@
 //! |---|---|
 //! | [`names`] | the tables of renamed keys, options, metrics and labels |
 //! | [`log_targets`] | the log targets of modules that have moved |
-//! | [`config`] | translates legacy configuration keys |
 //! | [`telemetry`] | exports legacy metrics and labels |
 //! | [`store`] | decodes the vote store of the first 0.1.0 release |
 //! | [`state`] | the latest comparison with the orchestrator |
@@ -25,7 +24,6 @@
 //!   current case.
 
 pub mod cli;
-pub mod config;
 pub mod http;
 pub mod log_targets;
 pub mod names;

@@ -20,7 +20,6 @@ use super::{
     Config, ElectionConfig, GossipConfig, Hooks, HttpConfig, LoadedConfig, MembershipConfig,
     Scheduling, StandbyConfig,
 };
-use crate::compat;
 
 const REPLACE_AFTER: Duration = minutes(10);
 
@@ -32,7 +31,6 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
     let mut root = raw::read(text)?;
     let diagnostics = Diagnostics::default();
     dotted_keys::expand(&mut root, &diagnostics);
-    let legacy_warnings = compat::config::rename(&mut root);
     check_duplicate_keys(&root, &SCHEMA, &diagnostics);
     let mut top = Section::new(String::new(), Some(&root), &SCHEMA, &diagnostics);
 
@@ -73,7 +71,6 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
     }
 
     let mut warnings = Warning::from_findings(warnings.kept, warnings.omitted_count);
-    warnings.extend(legacy_warnings);
     for voter in unlisted {
         warnings.push(Warning::File(format!(
             "voter {voter} is not listed under `hosts`, so its name is resolved as a host name"

@@ -14,7 +14,6 @@ use super::keys::HOST;
 use super::raw::{Node, Value};
 use super::scalar::{parse_bool, trimmed};
 use super::schema::{SCHEMA, known_keys};
-use crate::compat::names;
 
 /// Expands the dotted keys at the top level and in each host, and warns about those that look
 /// misspelt.
@@ -170,7 +169,6 @@ fn top_level_path(name: &str) -> Option<Vec<&str>> {
     }
 
     let is_known = (!group.is_empty() && SCHEMA.keys_of(group).contains(&key))
-        || names::KEYS.iter().any(|&(section, old, _)| section == group && old == key)
         || (group == "forward" && key.parse::<u16>().is_ok());
     is_known.then(|| vec![group, key])
 }

@@ -176,7 +176,7 @@ fn search_paths(env: &Env) -> impl Iterator<Item = PathBuf> {
 ///
 /// # Errors
 /// No file was named, and none exists in the default locations.
-pub fn find(flag: Option<&Path>, env: &Env) -> Result<PathBuf, ConfigErrors> {
+pub(super) fn find(flag: Option<&Path>, env: &Env) -> Result<PathBuf, ConfigErrors> {
     // If no file is found, return a path in an inaccessible directory such as /etc/ringrift, so
     // that the error says "unreadable" rather than "missing".
     find_with(flag, env, Path::exists)

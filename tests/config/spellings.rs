@@ -35,7 +35,7 @@ fn dotted_keys_are_expanded() {
             "gossip.plaintext: send\ngossip: {key_file: /k}",
             "gossip: {key_file: /k, plaintext: send}",
         ),
-        ("election:\nelection.takeover_after: 90s", "election: {preempt_delay: 90s}"),
+        ("election:\nelection.preempt_delay: 90s", "election: {preempt_delay: 90s}"),
         ("forward.16379: 6379\nforward.wait: 1s", "forward: {16379: 6379, wait: 1s}"),
         (
             "hosts.a.address: 10.0.0.1\nhosts.a.http.port: 9",
@@ -78,7 +78,6 @@ fn keywords_are_case_insensitive() {
         "http: {bind: LOOPBACK}",
         "standbys: All",
         "gossip: {key_file: /k, plaintext: Accept}",
-        "gossip: {key_file: /k, unsealed: Refuse}",
         "election: {lease: Auto, voter_count: OFF, peer_timeout: 30}",
     ] {
         assert_equivalent(yaml, &yaml.to_lowercase());

@@ -1,7 +1,7 @@
 cluster: c
 voters: [a, b, c]
 voters_version: 3
-election: {heartbeat_interval: 100ms, lease: 400ms, peer_timeout: 2s, election_timeout: 500ms, clock_drift: 1%, takeover_after: 1m, takeover_every: 5m, block_after_step_down: 10m}
+election: {heartbeat_interval: 100ms, lease: 400ms, peer_timeout: 2s, election_timeout: 500ms, clock_drift: 1%, preempt_delay: 1m, preempt_min_interval: 5m, step_down_cooldown: 10m}
 membership: {probe_interval: 500ms, probe_timeout: 100ms, open: true, max_members: 100}
 http: {port: 8771, bind: "::"}
 data_dir: /tmp/x

@@ -1,22 +1,17 @@
-//! Compatibility with the command lines of earlier releases and of `p2p_orchestrator`, the Python
-//! program that this one replaces.
+//! The command line of `p2p_orchestrator`, the Python program that this one replaces.
 //!
 //! Watchdogs, units and scripts start `p2p_orchestrator` by name and look for its process. When
 //! invoked under that name, this binary acts as `run` and accepts the legacy arguments. The
 //! configuration always takes precedence over them.
-//!
-//! Options that have been renamed since an earlier release are rewritten before the command line is
-//! parsed.
 
 pub mod shadow;
 
 use clap::Args;
 use ringrift_wire::NodeId;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::path::Path;
 
-use crate::compat::names::{OPTIONS, REMOVED_COMMANDS, Rewrite};
-use crate::config::{self, Address, Config, DEFAULT_PORT, Env};
+use crate::config::{Address, Config, DEFAULT_PORT};
 use crate::exit::Failure;
 use crate::net::advertise_addr::AdvertiseAddr;
 
@@ -98,13 +93,8 @@ impl CompatArgs {
     }
 }
 
-/// Rewrites a legacy command line in its current form.
-///
-/// Inserts the subcommand `run` if the binary was invoked under its legacy name without a
-/// subcommand, and replaces renamed options.
-pub fn normalize_args(
-    arguments: impl IntoIterator<Item = OsString>,
-) -> impl Iterator<Item = OsString> {
+/// Inserts the subcommand `run` if the binary was invoked as `p2p_orchestrator` without a subcommand.
+pub fn normalize_args(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     let binary_name = arguments.first().and_then(|name| Path::new(name).file_name());
     let is_legacy =
@@ -117,60 +107,7 @@ pub fn normalize_args(
         arguments.insert(1, OsString::from("run"));
     }
 
-    rename_options(arguments, || config::find(None, &Env::from_process()).is_ok()).into_iter()
-}
-
-/// Replaces renamed options, leaving everything after `--` untouched.
-///
-/// The legacy `--follow` becomes `--join`, or is dropped if there is a configuration file.
-fn rename_options(arguments: Vec<OsString>, has_file: impl Fn() -> bool) -> Vec<OsString> {
-    let command = arguments.get(1).cloned().unwrap_or_default();
-    let has_file = arguments.iter().any(|word| is_config_option(word)) || has_file();
-
-    let mut words = arguments.into_iter();
-    let mut renamed = Vec::new();
-    while let Some(word) = words.next() {
-        if word == "--" {
-            renamed.push(word);
-            break;
-        }
-
-        let text = word.to_str().unwrap_or_default();
-        let (name, value) = match text.split_once('=') {
-            Some((name, value)) => (name, Some(value)),
-            None => (text, None),
-        };
-        let legacy = OPTIONS.iter().find(|option| command == option.command && name == option.name);
-        match legacy.map(|option| option.rewrite) {
-            None => renamed.push(word),
-            Some(Rewrite::Drop) => {}
-            Some(Rewrite::RenameWithoutFile(_)) if has_file => {
-                if value.is_none() {
-                    words.next();
-                }
-            }
-            Some(Rewrite::Rename(current) | Rewrite::RenameWithoutFile(current)) => match value {
-                Some(value) => renamed.push(OsString::from(format!("{current}={value}"))),
-                None => renamed.push(OsString::from(current)),
-            },
-        }
-    }
-
-    renamed.extend(words);
-    renamed
-}
-
-fn is_config_option(word: &OsStr) -> bool {
-    word == "-c" || word.as_encoded_bytes().starts_with(b"--config")
-}
-
-/// Returns an error that names the replacement, if `arguments` invoke a command that has been
-/// removed.
-pub fn removed_command(arguments: &[OsString]) -> Option<Failure> {
-    let words = arguments.get(1..3)?;
-    let (command, advice) = REMOVED_COMMANDS.iter().find(|(command, _)| words == command)?;
-    let message = format!("`{}` has been removed: {advice}", command.join(" "));
-    Some(Failure::usage(message))
+    arguments
 }
 
 #[cfg(test)]
@@ -184,7 +121,7 @@ mod tests {
                         c: {address: 10.0.0.3}\n";
 
     fn config() -> Config {
-        config::parse(FILE).unwrap().config
+        crate::config::parse(FILE).unwrap().config
     }
 
     fn run_args(line: &str) -> crate::cli::run::RunArgs {
@@ -224,38 +161,13 @@ mod tests {
     fn other_command_lines_are_unchanged() {
         let assert_unchanged = |line: &str| {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            assert_eq!(normalize_args(words.clone()).collect::<Vec<_>>(), words);
+            assert_eq!(normalize_args(words.clone()), words);
         };
         assert_unchanged("ringrift-p2p --node-id a");
         assert_unchanged("ringrift-p2p");
         assert_unchanged("p2p_orchestrator status");
         assert_unchanged("p2p_orchestrator --version");
         assert_unchanged("/opt/p2p_orchestrator/ringrift-p2p --help");
-    }
-
-    #[test]
-    fn renamed_options_are_rewritten() {
-        let rewrite = |line: &str, has_file: bool| {
-            let words = rename_options(line.split(' ').map(OsString::from).collect(), || has_file);
-            words.join(&OsString::from(" ")).into_string().unwrap()
-        };
-        for (legacy_line, expected) in [
-            ("p run --guardian --node a", "p run --node a"),
-            ("p run --follow http://b:1 --node a", "p run --join http://b:1 --node a"),
-            ("p run --follow=b,c", "p run --join=b,c"),
-            ("p run --config f --follow http://b:1", "p run --config f"),
-            ("p members --hearing", "p members --reachability"),
-            ("p exec --guardian -- work --follow --guardian", "p exec -- work --follow --guardian"),
-            ("p events --follow", "p events --follow"),
-        ] {
-            assert_eq!(rewrite(legacy_line, false), expected);
-        }
-        assert_eq!(rewrite("p run --follow http://b:1 --node a", true), "p run --node a");
-        let words = ["p", "voters", "plan", "new.yaml"].map(OsString::from);
-        assert!(
-            removed_command(&words).unwrap().to_string().contains("`ringrift-p2p voters add NAME`")
-        );
-        assert!(removed_command(&["p", "voters"].map(OsString::from)).is_none());
     }
 
     #[test]

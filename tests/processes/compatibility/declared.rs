@@ -4,7 +4,7 @@
 use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory as _, Parser as _};
 use ringrift_client::api::StateEvent;
-use ringrift_p2p::internals::cli::{Arguments, normalize_args};
+use ringrift_p2p::internals::cli::Arguments;
 use ringrift_p2p::internals::config;
 use std::ffi::OsString;
 use std::fs;
@@ -81,7 +81,7 @@ pub(super) fn is_understood(line: &str) -> bool {
     }
     let unrecognized_kinds =
         [ErrorKind::UnknownArgument, ErrorKind::InvalidSubcommand, ErrorKind::InvalidValue];
-    match Arguments::try_parse_from(normalize_args(words)) {
+    match Arguments::try_parse_from(words) {
         Ok(_) => true,
         Err(error) => !unrecognized_kinds.contains(&error.kind()),
     }
