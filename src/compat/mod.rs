@@ -6,9 +6,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | [`names`] | the tables of renamed keys, options, metrics and labels |
 //! | [`log_targets`] | the log targets of modules that have moved |
-//! | [`telemetry`] | exports legacy metrics and labels |
 //! | [`store`] | decodes the vote store of the first 0.1.0 release |
 //! | [`state`] | the latest comparison with the orchestrator |
 //! | [`http`] | legacy routes and JSON fields |
@@ -26,8 +24,6 @@
 pub mod cli;
 pub mod http;
 pub mod log_targets;
-pub mod names;
 pub mod shadow;
 pub mod state;
 pub mod store;
-pub mod telemetry;

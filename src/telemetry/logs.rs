@@ -16,7 +16,6 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 
 use super::log_queue::{FlushGuard, LogQueue};
-use crate::compat::names::LOG_TARGET;
 use crate::config::scalar::{escaped, strip_quotes};
 
 /// The environment variable that holds the filter: a level, or `target=level` pairs as in
@@ -74,7 +73,7 @@ pub fn init(format: Format) -> Result<FlushGuard, Error> {
 /// which silences everything else.
 fn parse_filter(text: &str) -> Result<Targets, String> {
     let mut parts = Vec::new();
-    let text = with_protocol_directives(strip_quotes(text));
+    let text = strip_quotes(text);
     for part in text.split(',').map(strip_quotes).filter(|part| !part.is_empty()) {
         let (module, level) = match part.split_once('=') {
             Some((module, level)) => (Some(module.trim()), strip_quotes(level)),
@@ -117,19 +116,6 @@ fn subscriber(format: Format, filter: &str, queue: Arc<LogQueue>) -> Result<Subs
         Format::Text => Box::new(builder.finish().with(filter)),
         Format::Json => Box::new(builder.json().flatten_event(true).finish().with(filter)),
     })
-}
-
-/// Copies each directive for the binary's target to the protocol crate. The copies come first, so
-/// explicit directives override them.
-fn with_protocol_directives(filter: &str) -> String {
-    let (binary_target, protocol_target) = LOG_TARGET;
-    let mut copies = String::new();
-    for directive in filter.split(',') {
-        if let Some(rest) = directive.trim().strip_prefix(binary_target) {
-            copies += &format!("{protocol_target}{rest},");
-        }
-    }
-    copies + filter
 }
 
 #[cfg(test)]
@@ -363,14 +349,6 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn binary_target_includes_protocol() {
-        let count = |filter: &str| lines_of(Format::Text, filter, &all_events()).len();
-        assert_eq!(count("warn,ringrift_p2p=debug"), count("debug"));
-        assert_eq!(count("ringrift_p2p::election=debug"), count("ringrift_proto::election=debug"));
-        assert_eq!(count("ringrift_p2p=debug,ringrift_proto=off"), 0);
-    }
-
-    #[test]
     fn filter_is_lenient_but_rejects_unknown_levels() {
         let assert_parses = |input: &str, expected: &str| {
             let expected: Targets = expected.parse().unwrap();
@@ -386,7 +364,7 @@ pub(crate) mod tests {
             "info,ringrift_proto::election=debug",
         );
         assert_parses("ringrift_proto", "ringrift_proto=trace");
-        assert_parses("info,ringrift_p2p=debug", "info,ringrift_p2p=debug,ringrift_proto=debug");
+        assert_parses("info,ringrift_p2p=debug", "info,ringrift_p2p=debug");
         for invalid in ["verbose", "info,=x=", "info,ringrift_proto=loud"] {
             assert!(parse_filter(invalid).unwrap_err().contains("unknown level"), "{invalid}");
         }

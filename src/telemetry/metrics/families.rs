@@ -100,10 +100,18 @@ impl Scrape<'_> {
         samples_by_label(states.map(|health| (health.into_str(), self.view.peers.in_state(health))))
     }
 
+    /// The label `node_id` repeats `member`, for dashboards of the Python orchestrator.
+    fn quorum_margin(&self) -> Vec<Sample> {
+        let name = self.status.node.as_str();
+        let margin = self.view.voters_alive as f64 - self.status.quorum as f64;
+        vec![Sample::new(&[name, name], margin)]
+    }
+
+    /// The label `node` repeats `member`, for dashboards of the Python orchestrator.
     fn hosts(&self) -> Vec<Sample> {
         let mut samples = Vec::new();
         for id in self.labelled_nodes() {
-            let labels = [id.as_str(), self.view.role_of(id).into_str()];
+            let labels = [id.as_str(), self.view.role_of(id).into_str(), id.as_str()];
             samples.push(Sample::new(&labels, self.view.is_reachable(id)));
         }
         samples
@@ -219,8 +227,7 @@ families! {
     GAUGE ringrift_quorum_alive_voters = |s| s.view.voters_alive,
         "Reachable voters, including this node.";
     GAUGE ringrift_quorum_total_voters = |s| s.status.voters.len(), "Number of voters.";
-    GAUGE ringrift_quorum_margin{member} =
-        |s| samples_by_label([(s.status.node, s.view.voters_alive as f64 - s.status.quorum as f64)]),
+    GAUGE ringrift_quorum_margin{member, node_id} = |s| s.quorum_margin(),
         "Reachable voters minus the quorum size; negative if quorum is lost.";
     GAUGE ringrift_p2p_voter_set_mismatches =
         |s| s.status.voters.iter().filter(|voter| voter.set_mismatch).count(),
@@ -240,7 +247,7 @@ families! {
         "Peers that have not left, excluding this node.";
     GAUGE ringrift_cluster_peers_alive = |s| s.view.peers.reachable(),
         "The same as ringrift_p2p_alive_peers.";
-    GAUGE ringrift_node_alive{member, role} = |s| s.hosts(),
+    GAUGE ringrift_node_alive{member, role, node} = |s| s.hosts(),
         "1 if the voter or configured node is reachable, labelled with its role as seen here.";
     GAUGE ringrift_p2p_partition_detected = |s| s.view.partition() != Partition::None,
         "1 if this node cannot reach any peer, or cannot reach a quorum of voters.";
@@ -282,13 +289,13 @@ families! {
     // Shadow mode.
     GAUGE ringrift_p2p_shadow_disagreement{field} =
         |s| samples_by_label(SHADOW_FIELDS.into_iter().zip(&s.totals.shadow_disagrees)),
-        "1 if this shadow node (run --shadow) disagreed with the legacy process on the field in \
+        "1 if this shadow node (run --shadow) disagreed with the orchestrator on the field in \
         the latest comparison.";
     GAUGE ringrift_p2p_shadow_last_success_timestamp_seconds = |s| &s.totals.shadow_succeeded_at,
-        "Time of the legacy process's latest response to this shadow node, in Unix seconds; 0 if \
+        "Time of the orchestrator's latest response to this shadow node, in Unix seconds; 0 if \
         there has been none.";
     COUNTER ringrift_p2p_shadow_failures_total = |s| &s.totals.shadow_failures,
-        "Failed requests from this shadow node to the legacy process.";
+        "Failed requests from this shadow node to the orchestrator.";
     // Named locks.
     GAUGE ringrift_p2p_lock_held{lock} =
         |s| samples_by_label(s.status.locks.iter().map(|held| (held.lock, true))),

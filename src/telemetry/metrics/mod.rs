@@ -30,7 +30,6 @@ use self::families::Scrape;
 use self::instruments::{CounterVec, Histogram, Sample};
 use super::log_queue::LogQueue;
 use super::view::View;
-use crate::compat;
 use crate::config::Config;
 use ringrift_proto::locks::LockEvent;
 use ringrift_proto::time::Instant;
@@ -221,17 +220,8 @@ impl Metrics {
             process: process::ProcStatus::now(),
         };
 
-        let current = FAMILIES.iter().map(|family| {
-            build_family(
-                family.name,
-                family.kind,
-                family.help,
-                family.labels,
-                (family.samples)(&scrape),
-            )
-        });
         let mut families: Vec<MetricFamily> =
-            current.chain(compat::telemetry::families(&scrape)).collect();
+            FAMILIES.iter().map(|family| build_family(family, &scrape)).collect();
 
         // The encoder rejects empty families, which occur when the kernel does not provide a value.
         families.retain(|family| !family.get_metric().is_empty());
@@ -242,35 +232,27 @@ impl Metrics {
     }
 }
 
-pub(crate) fn build_family(
-    name: &str,
-    kind: MetricType,
-    help: &str,
-    labels: &[&str],
-    samples: Vec<Sample>,
-) -> MetricFamily {
-    let metrics = samples.into_iter().map(|sample| build_metric(name, kind, labels, sample));
+fn build_family(declared: &Family, scrape: &Scrape<'_>) -> MetricFamily {
+    let samples = (declared.samples)(scrape);
+    let metrics = samples.into_iter().map(|sample| build_metric(declared, sample));
+
     let mut family = MetricFamily::default();
-    family.set_name(name.to_owned());
-    family.set_help(help.to_owned());
-    family.set_field_type(kind);
+    family.set_name(declared.name.to_owned());
+    family.set_help(declared.help.to_owned());
+    family.set_field_type(declared.kind);
     family.set_metric(metrics.collect());
     family
 }
 
-fn build_metric(name: &str, kind: MetricType, labels: &[&str], sample: Sample) -> Metric {
-    let values = sample.labels.iter().map(String::as_str);
-    let mut labels: Vec<(&str, &str)> = labels.iter().copied().zip(values).collect();
-    compat::telemetry::add_labels(name, &mut labels);
-
-    let mut pairs = Vec::with_capacity(labels.len());
-    for (label, value) in labels {
+fn build_metric(family: &Family, sample: Sample) -> Metric {
+    let mut pairs = Vec::with_capacity(family.labels.len());
+    for (&label, value) in family.labels.iter().zip(&sample.labels) {
         let mut pair = LabelPair::default();
         pair.set_name(label.to_owned());
-        pair.set_value(value.to_owned());
+        pair.set_value(value.clone());
         pairs.push(pair);
     }
-    sample.metric(kind, pairs)
+    sample.metric(family.kind, pairs)
 }
 
 #[cfg(test)]

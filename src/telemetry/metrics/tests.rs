@@ -66,7 +66,6 @@ fn exports_exactly_the_declared_families() {
         let mut declared: BTreeSet<&str> = FAMILIES.iter().map(|family| family.name).collect();
         assert_eq!(declared.len(), FAMILIES.len(), "a family is declared twice");
         declared.retain(|name| is_exported(name));
-        declared.extend(compat::names::METRICS.map(|(legacy, _)| legacy));
         assert_eq!(exported, declared);
     }
 }
@@ -129,7 +128,7 @@ fn scrape_reflects_latest_status() {
 }
 
 #[test]
-fn legacy_names_have_same_value() {
+fn transfers_are_counted_by_cause_and_outcome() {
     let status = fixtures::leader();
     let metrics = metrics(&status);
     let ended = ElectionEvent::TransferEnded {
@@ -140,13 +139,8 @@ fn legacy_names_have_same_value() {
     };
     metrics.record(&Event::Election(ended), NOW);
     let text = text(&metrics, &status, NOW);
-    let version = value(&text, "ringrift_p2p_voter_set_version");
-    assert_eq!(value(&text, "ringrift_p2p_voters_version"), version);
-    let legacy = "ringrift_p2p_handovers_total{cause=\"takeover\",outcome=\"handed\"}";
-    assert_eq!(value(&text, legacy), 1.0);
     let current = "ringrift_p2p_transfers_total{cause=\"preemption\",outcome=\"handed\"}";
     assert_eq!(value(&text, current), 1.0);
-    assert!(text.contains("# TYPE ringrift_p2p_source_failures_total counter\n"), "{text}");
 }
 
 #[test]
