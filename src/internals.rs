@@ -1,18 +1,19 @@
 //! The items that this repository's own integration tests, benchmarks and fuzz targets use.
 //!
-//! Other programs should use `ringrift_client`. The compatibility promise covers every module but
-//! [`unstable`], so add new items there.
+//! They may change or disappear in any release, so other programs should use `ringrift_client`. A Cargo
+//! feature would hide them better, but `cargo build` and `cargo test` would then each compile the daemon.
 
 pub mod cli {
     pub use crate::cli::Arguments;
 }
 
 pub mod config {
+    pub use crate::config::local::LocalNode;
     pub use crate::config::{
-        Address, Config, Env, GossipConfig, Host, HostPriority, Layout, LoadedConfig,
-        MAX_FILE_BYTES, PlaintextPolicy, Position, Warning, derived_params, documented_keys,
-        generate, known_keys, load, loopback, node_params, on_loopback, open, parse, promise_file,
-        scalar, static_ranks,
+        Address, Config, Env, GossipConfig, Hooks, Host, HostPriority, KillMode, Layout,
+        LoadedConfig, MAX_FILE_BYTES, PlaintextPolicy, Position, Warning, add_seeds,
+        derived_params, documented_keys, generate, known_keys, load, loopback, node_params,
+        on_loopback, open, parse, promise_file, scalar, static_ranks,
     };
 }
 
@@ -66,21 +67,14 @@ pub mod telemetry {
     pub use crate::telemetry::{Metrics, View, events};
 }
 
-/// Items that may change or disappear in any release.
-///
-/// A Cargo feature would hide them better, but `cargo build` and `cargo test` would then each compile
-/// the daemon.
-pub mod unstable {
-    pub use crate::config::local::LocalNode;
-    pub use crate::config::{Hooks, KillMode, add_seeds};
-    pub use crate::state::work_run::{RunState, WorkRun};
-    pub use crate::work::policy::{Action, Observation, WorkPolicy};
-    pub use crate::work::supervisor::SupervisorMessage;
-    pub use crate::work::{Work, WorkAction, WorkCommand, WorkConfig};
-}
-
 pub mod work {
     pub use crate::process::reaper::Job;
     pub use crate::process::{descendants, reaper};
-    pub use crate::work::{Gain, RestartPolicy, RunnerCommand, RunnerHandle, RunnerReport, runner};
+    pub use crate::state::work_run::{RunState, WorkRun};
+    pub use crate::work::policy::{Action, Observation, WorkPolicy};
+    pub use crate::work::supervisor::SupervisorMessage;
+    pub use crate::work::{
+        Gain, Hook, RestartPolicy, RunnerCommand, RunnerHandle, RunnerReport, Work, WorkAction,
+        WorkCommand, WorkConfig, runner,
+    };
 }

@@ -52,9 +52,7 @@
 //! `compat` holds most of what these layers keep only for earlier releases and for the Python
 //! orchestrator. `internals` re-exports the items that this repository's tests need.
 
-// Public only because `examples/fencing.rs` of 0.2.0 calls `cli::main`.
-#[doc(hidden)]
-pub mod cli;
+mod cli;
 mod compat;
 mod config;
 mod demo;
@@ -81,11 +79,6 @@ mod terminal;
 mod work;
 
 pub use cli::{Exit, main};
-
-/// The parts of `ringrift_client` that the first 0.1.0 release exported from this crate.
-pub mod client {
-    pub use ringrift_client::{LOCAL, Leader, Leadership, Snapshot as Standing, sse};
-}
 
 /// Compiles the Rust examples of the manual as doctests.
 #[cfg(doctest)]

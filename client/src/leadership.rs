@@ -157,13 +157,6 @@ impl Leadership {
         snapshot
     }
 
-    /// An alias of [`snapshot`](Self::snapshot), kept for compatibility.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn standing(&self) -> Snapshot {
-        self.snapshot()
-    }
-
     /// Waits until the leader or its term changes, or the node starts or stops responding, and
     /// returns the new state. Consecutive changes may be coalesced.
     ///

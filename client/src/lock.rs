@@ -58,14 +58,6 @@ impl Lock {
         Self::options().acquire(node, name)
     }
 
-    /// An alias of [`Lock::acquire`], kept for compatibility.
-    ///
-    /// # Errors
-    /// See [`LockOptions::acquire`].
-    pub fn take(node: SocketAddr, name: &str) -> io::Result<Self> {
-        Self::acquire(node, name)
-    }
-
     /// Returns a builder for acquiring a lock with a TTL, a grace period or a timeout.
     pub fn options() -> LockOptions {
         LockOptions::default()

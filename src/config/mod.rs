@@ -91,8 +91,8 @@ pub use convert::parse;
 pub use election::ElectionConfig;
 pub use error::{ConfigErrors, Position, Warning};
 pub use file::{
-    BOOTSTRAP_MARKER, Env, MAX_FILE_BYTES, SEARCH_PATHS, data_dir, hidden_by, load, open,
-    open_for, parse_file, promise_file, read,
+    BOOTSTRAP_MARKER, Env, MAX_FILE_BYTES, SEARCH_PATHS, data_dir, hidden_by, load, open, open_for,
+    parse_file, promise_file, read,
 };
 pub use forward::{Forward, Service};
 pub use gossip::{GossipConfig, PlaintextPolicy};

@@ -2,7 +2,7 @@
 
 /// A hook, as opposed to the program that it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Hook {
+pub enum Hook {
     Gain,
     LeaderChange,
     Lose,
@@ -16,9 +16,5 @@ impl Hook {
             Self::LeaderChange => "on_leader_change",
             Self::Lose => "on_lose",
         }
-    }
-
-    pub(super) fn from_name(name: &str) -> Option<Self> {
-        [Self::Gain, Self::LeaderChange, Self::Lose].into_iter().find(|hook| hook.name() == name)
     }
 }

@@ -46,7 +46,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::{mpsc, watch};
 
-use self::hook::Hook;
+pub use self::hook::Hook;
 use crate::config::Hooks;
 use crate::process::reaper::Job;
 use crate::process::{SELF_EXE, descendants};
@@ -222,7 +222,7 @@ pub fn start(me: NodeId, store: &Path, config: WorkConfig) -> io::Result<Started
     descendants::become_subreaper()?;
     let expiring_lease = watch::Sender::new(None);
     let (interrupted_sender, interrupted) = mpsc::unbounded_channel();
-    let (runner, reports) = runner::spawn_with(
+    let (runner, reports) = runner::spawn(
         PathBuf::from(SELF_EXE),
         config.hooks.kill_mode,
         expiring_lease.subscribe(),

@@ -116,8 +116,7 @@ pub enum RunnerReport {
     },
     /// A hook other than `on_gain` has run.
     HookFinished {
-        /// The hook's name. It is a string because `internals` has released it as one.
-        hook: &'static str,
+        hook: Hook,
         /// Why it failed; `None` if it succeeded.
         failure: Option<String>,
     },
@@ -142,7 +141,7 @@ impl RunnerReport {
     /// Returns the hook that has run, and why it failed if it did.
     pub(super) fn finished_hook(&self) -> Option<(Hook, Option<&str>)> {
         let Self::HookFinished { hook, failure } = self else { return None };
-        Some((Hook::from_name(hook)?, failure.as_deref()))
+        Some((*hook, failure.as_deref()))
     }
 }
 
@@ -159,19 +158,12 @@ pub struct RunnerHandle {
 /// Spawns the runner thread, which runs until the process exits. `program` is the path of this
 /// binary.
 ///
+/// A stop is urgent while `expiring_lease` holds the end of the lease. A leader change whose hook a
+/// stop has interrupted is handed back to `interrupted`.
+///
 /// # Errors
 /// The thread cannot be created.
 pub fn spawn(
-    program: PathBuf,
-) -> io::Result<(RunnerHandle, mpsc::UnboundedReceiver<RunnerReport>)> {
-    let (_, expiring_lease) = watch::channel(None);
-    let (interrupted, _) = mpsc::unbounded_channel();
-    spawn_with(program, KillMode::default(), expiring_lease, interrupted)
-}
-
-/// Like [`spawn`], but with the command's `kill_mode`. A stop is urgent while `expiring_lease` holds
-/// the end of the lease. A leader change whose hook a stop has interrupted is handed back to `interrupted`.
-pub(super) fn spawn_with(
     program: PathBuf,
     kill_mode: KillMode,
     expiring_lease: watch::Receiver<Option<Instant>>,
@@ -421,7 +413,7 @@ fn report_hook(reports: &mpsc::UnboundedSender<RunnerReport>, hook: Hook, result
         HookResult::Failed(why) => Some(why),
         HookResult::Interrupted => return,
     };
-    let _ = reports.send(RunnerReport::HookFinished { hook: hook.name(), failure });
+    let _ = reports.send(RunnerReport::HookFinished { hook, failure });
 }
 
 /// Advances the command by one step: starts it, or waits for it to exit and schedules the restart.

@@ -3,10 +3,10 @@
 //! `Work` decides when the leader's program starts and stops, and sets the deadlines of the reaper and
 //! the supervisor. [`runner`](crate::runner) carries that out.
 
-use ringrift_p2p::internals::unstable::{
-    Hooks, KillMode, SupervisorMessage, Work, WorkAction, WorkCommand, WorkConfig,
+use ringrift_p2p::internals::config::{Hooks, KillMode};
+use ringrift_p2p::internals::work::{
+    RestartPolicy, RunnerReport, SupervisorMessage, Work, WorkAction, WorkCommand, WorkConfig,
 };
-use ringrift_p2p::internals::work::{RestartPolicy, RunnerReport};
 use ringrift_proto::election::Event as ElectionEvent;
 use ringrift_proto::node::event::Event;
 use ringrift_proto::node::{Fact, Output};

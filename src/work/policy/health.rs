@@ -508,25 +508,6 @@ impl HealthTracker {
     }
 }
 
-/// The names under which earlier releases exported these operations from `internals`.
-impl HealthTracker {
-    /// Calls [`Self::update`], and returns [`Self::current_problem`].
-    pub fn problem(
-        &mut self,
-        now: Instant,
-        is_leader: bool,
-        work: &WorkStatus,
-    ) -> Option<Unhealthy> {
-        self.update(now, is_leader, work);
-        self.current_problem(now)
-    }
-
-    /// Calls [`Self::take_changes`].
-    pub fn changes(&mut self, is_healthy: bool, placement: &WorkPlacement) -> Vec<Fact> {
-        self.take_changes(is_healthy, placement)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -564,8 +545,13 @@ mod tests {
             self.state.status.store(Arc::new(verdict));
         }
 
+        fn problem(&mut self, is_leader: bool) -> Option<Unhealthy> {
+            self.health.update(self.now, is_leader, &self.work);
+            self.health.current_problem(self.now)
+        }
+
         fn resign(&mut self, cause: LossCause) {
-            let problem = self.health.problem(self.now, true, &self.work);
+            let problem = self.problem(true);
             self.health.on_lost(self.now, cause, problem.as_ref());
         }
 
@@ -575,7 +561,7 @@ mod tests {
                 self.now = self.now + SECOND;
                 self.health.update(self.now, is_leader, &self.work);
             }
-            self.health.problem(self.now, is_leader, &self.work).is_some()
+            self.problem(is_leader).is_some()
         }
 
         /// Leads with a passing check, which then fails and costs the voter its leadership.
@@ -693,9 +679,11 @@ mod tests {
         {
             let mut health = HealthTracker::new(None, true, address);
             health.set_stranded(true);
-            assert_eq!(health.problem(Instant::ZERO, true, &WorkStatus::default()), expected);
+            health.update(Instant::ZERO, true, &WorkStatus::default());
+            assert_eq!(health.current_problem(Instant::ZERO), expected);
             health.set_stranded(false);
-            assert_eq!(health.problem(Instant::ZERO, false, &WorkStatus::default()), None);
+            health.update(Instant::ZERO, false, &WorkStatus::default());
+            assert_eq!(health.current_problem(Instant::ZERO), None);
         }
     }
 
@@ -743,7 +731,7 @@ mod tests {
         harness.health.memory.record_failure(START, earlier);
         harness.is_unhealthy_after(1, true);
         harness.set_failing();
-        let problem = harness.health.problem(harness.now, true, &harness.work);
+        let problem = harness.problem(true);
         assert_eq!(problem, Some(Unhealthy::CheckFailing("no answer".to_owned())));
     }
 

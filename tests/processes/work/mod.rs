@@ -1,6 +1,7 @@
 //! The runner thread, which executes leader work, with real processes.
 
 use core::time::Duration;
+use ringrift_p2p::internals::config::KillMode;
 use ringrift_p2p::internals::system::{Clock as _, SystemClock};
 use ringrift_p2p::internals::work::{
     Gain, Job, RestartPolicy, RunnerCommand, RunnerHandle, RunnerReport, descendants, reaper,
@@ -12,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::thread;
 use support::harness::{needs_root, tool};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -25,7 +26,10 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let program = PathBuf::from(env!("CARGO_BIN_EXE_ringrift-p2p"));
-        let (handle, reports) = runner::spawn(program).unwrap();
+        let (_, expiring_lease) = watch::channel(None);
+        let (interrupted, _) = mpsc::unbounded_channel();
+        let (handle, reports) =
+            runner::spawn(program, KillMode::default(), expiring_lease, interrupted).unwrap();
         Self { handle, reports, dir: tempfile::tempdir().unwrap() }
     }
 

@@ -5,10 +5,10 @@
 use core::time::Duration;
 use ringrift_p2p::internals::config::Config;
 use ringrift_p2p::internals::health::{CheckResults, HealthTracker, Streak};
-use ringrift_p2p::internals::unstable::{
-    Action, Observation, Work, WorkAction, WorkCommand, WorkConfig, WorkPolicy,
+use ringrift_p2p::internals::work::{
+    Action, Observation, RestartPolicy, RunnerCommand, RunnerHandle, RunnerReport, Work,
+    WorkAction, WorkCommand, WorkConfig, WorkPolicy,
 };
-use ringrift_p2p::internals::work::{RestartPolicy, RunnerCommand, RunnerHandle, RunnerReport};
 use ringrift_proto::election::Event as ElectionEvent;
 use ringrift_proto::node::{Event, Fact, Node, Output};
 use ringrift_proto::time::Instant;

@@ -3,7 +3,7 @@
 //! Each outcome that a client would report is compared with the [`Record`] of what the work really did.
 
 use ringrift_p2p::internals::http::NodeInfo;
-use ringrift_p2p::internals::unstable::{RunState, WorkPolicy, WorkRun};
+use ringrift_p2p::internals::work::{RunState, WorkPolicy, WorkRun};
 use ringrift_proto::election::WorkOperation;
 use ringrift_proto::node::{Command, Refused, Reply};
 use ringrift_proto::rng::Rng;

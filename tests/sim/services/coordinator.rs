@@ -5,8 +5,7 @@
 
 use ringrift_p2p::internals::health::{CheckResults, HealthTracker, Streak, WorkStatus};
 use ringrift_p2p::internals::http::NodeInfo;
-use ringrift_p2p::internals::unstable::{Action, Observation, WorkPolicy};
-use ringrift_p2p::internals::work::RunnerReport;
+use ringrift_p2p::internals::work::{Action, Hook, Observation, RunnerReport, WorkPolicy};
 use ringrift_proto::node::{Command, Input, Output, Reply};
 use ringrift_proto::rng::Rng;
 use ringrift_proto::time::Instant;
@@ -393,7 +392,7 @@ impl Node {
             self.record.lose_hook_failed_at = Some(world.now);
         }
         let failure = fails.then(|| "the on_lose hook exited with status 1".to_owned());
-        self.policy.on_report(&RunnerReport::HookFinished { hook: "on_lose", failure }, None);
+        self.policy.on_report(&RunnerReport::HookFinished { hook: Hook::Lose, failure }, None);
     }
 
     fn record_term(&mut self, world: &World, host: usize, spec: Spec, hangs: bool) {

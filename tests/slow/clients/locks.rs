@@ -51,7 +51,7 @@ fn moved_lock_waits_for_holder_to_release() {
             line.starts_with('y') && line.split_whitespace().nth(1) == Some(NAMES[node])
         })
     };
-    let acquire = |node| cluster.net(node).within(|| Lock::take(cluster.http(node), "y"));
+    let acquire = |node| cluster.net(node).within(|| Lock::acquire(cluster.http(node), "y"));
     let move_to = |node: usize| {
         let mover = cluster.cli(0, &["locks", "move", "y", NAMES[node]]).spawn();
         mover.expect("failed to spawn")
@@ -108,7 +108,8 @@ fn rust_and_python_clients_exclude_each_other() {
             let highest_token = &highest_token;
             scope.spawn(move || {
                 for _ in 0..5 {
-                    let lock = net.within(|| Lock::take(address, "x")).expect("failed to acquire");
+                    let lock =
+                        net.within(|| Lock::acquire(address, "x")).expect("failed to acquire");
                     let marker_file = std::fs::File::create_new(dir.join("held"));
                     assert!(marker_file.is_ok(), "two holders");
                     let token = usize::try_from(lock.token().expect("lock not held")).unwrap();
@@ -132,6 +133,6 @@ fn rust_and_python_clients_exclude_each_other() {
     assert_eq!(contended.expect_err("acquired a held lock").kind(), ErrorKind::TimedOut);
     ALL.into_iter().for_each(|node| cluster.kill(node));
     wait_for("the lock to expire", || lock.token().is_none().then_some(()));
-    let without_node = cluster.net(0).within(|| Lock::take(cluster.http(0), "x"));
+    let without_node = cluster.net(0).within(|| Lock::acquire(cluster.http(0), "x"));
     assert!(without_node.is_err(), "acquired a lock without a running node");
 }
