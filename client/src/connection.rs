@@ -79,10 +79,6 @@ impl Connection {
         Ok(Self { http: HttpConnection::new(stream).await?, token })
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
-        self.http.is_closed()
-    }
-
     /// Sends a GET request and waits for the response head. `host` is the value of the `Host`
     /// header.
     pub(crate) async fn get(

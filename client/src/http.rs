@@ -40,10 +40,6 @@ impl HttpConnection {
         Ok(Self(sender))
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
-        self.0.is_closed()
-    }
-
     /// Waits until another request can be sent. Fails if the server closes the connection instead.
     pub async fn wait_until_ready(&mut self) -> Result<(), ExchangeError> {
         self.0.ready().await.map_err(ExchangeError::Transport)

@@ -130,8 +130,7 @@ impl LockOptions {
     /// Sets how long the lock outlives its last renewal, from 2 s to 1 h.
     ///
     /// A longer TTL survives longer outages, and delays the takeover when this machine is lost. The
-    /// default is 13 s plus the grace period, or more in a cluster with a long lease. While any
-    /// voter runs 0.2.0, the TTL is about 4 s.
+    /// default is 13 s plus the grace period, or more in a cluster with a long lease.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self

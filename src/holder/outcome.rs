@@ -144,9 +144,6 @@ pub(super) fn request_failure(config: &Config, error: RequestError) -> Failure {
         RequestError::Connection(error) => failure(node, &error.into()),
         RequestError::Timeout(limit) => failure(node, &HttpError::Timeout(limit)),
         RequestError::Malformed(error) => failure(node, &HttpError::InvalidResponse(error)),
-        RequestError::Rejected(404, _) => Failure::unavailable(format!(
-            "{node} runs an earlier release, which has no locks: upgrade it"
-        )),
         RequestError::Rejected(401, _) if !has_token => {
             let variable = token::VARIABLE;
             Failure::refused(if std::env::var_os("RINGRIFT_LOCK").is_some() {

@@ -51,7 +51,7 @@ pub enum Acquired {
 pub enum AcquireError {
     /// The node never replied, or it rejected the request.
     Request(RequestError),
-    /// The cluster has too many locks or waiters, or the node does not support services.
+    /// The cluster has too many locks or waiters.
     Limit(String),
     /// The lock was not available in time, for this reason.
     Timeout(String),
@@ -183,14 +183,6 @@ impl Session {
             };
 
             let step = match reply {
-                Ok(response) if ignores_service(&request, &response) => {
-                    self.cancel().await;
-                    return Err(AcquireError::Limit(format!(
-                        "the node at {} runs an earlier release, which has no addresses, health \
-                         checks or preferences for locks: upgrade it",
-                        self.config.node
-                    )));
-                }
                 Ok(response) => self.on_response(&mut acquisition, sent_at, response)?,
                 Err(error) if acquisition.is_fatal(&error) => {
                     return Err(AcquireError::Request(error));
@@ -344,11 +336,6 @@ impl Session {
         }
         request
     }
-}
-
-/// Returns whether a leader has answered a request whose `service` the node has dropped.
-const fn ignores_service(request: &ExtendedLockRequest, response: &ExtendedLockResponse) -> bool {
-    request.service.is_some() && !response.is_service && !response.base.state.is_empty()
 }
 
 /// Returns whether a response leaves open if another attempt holds the lock.

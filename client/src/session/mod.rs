@@ -140,8 +140,6 @@ pub struct Grant {
     pub max_outage: Duration,
     /// The holder should stop its work and release the lock.
     pub yields: bool,
-    /// A node running 0.2.0 that limits the TTL.
-    pub limited_by: Option<String>,
     term: u64,
 }
 

@@ -3,9 +3,8 @@
 use core::time::Duration;
 use tokio::time::timeout;
 
-use super::{LEADER_TIMEOUT, RETRY_INTERVAL, Session, Status, elapsed, pace};
+use super::{LEADER_TIMEOUT, RETRY_INTERVAL, Session, elapsed, pace};
 use crate::api::{ExtendedLockRequest, JobOutcome, LockState};
-use crate::connection::Connection;
 use crate::leadership::boot_clock;
 
 /// How long a release is worth retrying. The node keeps retransmitting it, and at worst the lock
@@ -44,43 +43,22 @@ impl Report {
     }
 }
 
-/// A finished job in the form that 0.2.0 expects, which is part of a renewal.
-#[derive(Clone, Copy)]
-pub(super) struct FinishedJob {
-    report: Report,
-    worked_seconds: Option<f64>,
-}
-
-impl FinishedJob {
-    pub(super) fn add_to(self, request: &mut ExtendedLockRequest) {
-        request.base.done = true;
-        request.base.worked_seconds = self.worked_seconds;
-        self.report.add_to(request);
-    }
-}
-
 impl Session {
     /// Releases the lock, retrying until the leader confirms. The caller bounds this with a
     /// timeout.
     ///
-    /// `report` is ignored unless the lock guards a job. Returns `false` if the job finished but a
-    /// 0.2.0 node could not be told in time.
-    pub async fn release(&mut self, report: Option<Report>) -> bool {
+    /// `report` is ignored unless the lock guards a job.
+    pub async fn release(&mut self, report: Option<Report>) {
         let mut request = self.request(LEADER_TIMEOUT);
         request.base.ended = true;
         if self.grant.is_some() {
             request.base.worked_seconds = Some(elapsed(self.acquired_at).as_secs_f64());
         }
 
-        let mut is_recorded = true;
         if self.config.job.is_some()
             && let Some(report) = report
         {
             report.add_to(&mut request);
-            if report.outcome == Outcome::Finished {
-                let job = FinishedJob { report, worked_seconds: request.base.worked_seconds };
-                is_recorded = self.report_to_legacy_nodes(job).await;
-            }
         }
 
         self.attempt.end();
@@ -88,7 +66,7 @@ impl Session {
             let sent_at = boot_clock();
             let reply = self.send(&request).await;
             if reply.is_ok_and(|response| response.base.state() == Some(LockState::Free)) {
-                return is_recorded;
+                return;
             }
             pace(sent_at, RETRY_INTERVAL).await;
         }
@@ -107,33 +85,5 @@ impl Session {
         // Not retried: the caller is giving up, often because the node or the leader is
         // unreachable.
         let _ = timeout(RELEASE_TIMEOUT, self.send(&request)).await;
-    }
-
-    /// Reports a finished job ahead of the release, whose outcome a 0.2.0 node would drop. Returns
-    /// `false` if such a node is known to be involved and could not be told.
-    async fn report_to_legacy_nodes(&mut self, job: FinishedJob) -> bool {
-        if self.grant.as_ref().is_some_and(|grant| grant.limited_by.is_some()) {
-            return self.report_in_renewal(job).await;
-        }
-        // A new connection may reach a node that has been rolled back.
-        if self.connection.as_ref().is_none_or(Connection::is_closed) {
-            self.report_in_renewal(job).await;
-        }
-        true
-    }
-
-    /// Reports a finished job the way 0.2.0 expects. Returns whether the leader received it.
-    ///
-    /// A 0.2.0 leader may mistake such a renewal for a live holder, so it is never sent after the
-    /// lock has lapsed.
-    async fn report_in_renewal(&mut self, job: FinishedJob) -> bool {
-        loop {
-            let sent_at = boot_clock();
-            match self.renew(Some(job)).await {
-                Some(Status::Renewed(_)) => return true,
-                Some(Status::Failed(_)) => pace(sent_at, RETRY_INTERVAL).await,
-                Some(Status::Revoked(_)) | None => return false,
-            }
-        }
     }
 }

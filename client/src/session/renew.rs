@@ -2,7 +2,6 @@
 
 use tokio::time::timeout;
 
-use super::release::FinishedJob;
 use super::timing::renewal_interval;
 use super::{Grant, LEADER_TIMEOUT, RETRY_INTERVAL, Session, elapsed, pace};
 use crate::api::LockState;
@@ -44,7 +43,7 @@ impl Session {
             }
 
             sent_at = boot_clock();
-            let Some(status) = self.renew(None).await else { return };
+            let Some(status) = self.renew().await else { return };
             delay = match &status {
                 Status::Renewed(grant) => renewal_interval(grant.ttl),
                 Status::Failed(_) => RETRY_INTERVAL,
@@ -56,7 +55,7 @@ impl Session {
 
     /// Renews the lock once, following a change of leader. Returns `None`, and sends nothing, if it
     /// has lapsed.
-    pub(super) async fn renew(&mut self, finished: Option<FinishedJob>) -> Option<Status> {
+    async fn renew(&mut self) -> Option<Status> {
         loop {
             let sent_at = boot_clock();
             let &Grant { token, term, .. } = self.held()?;
@@ -64,10 +63,7 @@ impl Session {
             request.base.token = Some(token);
             request.base.term = Some(term);
             request.base.worked_seconds = Some(elapsed(self.acquired_at).as_secs_f64());
-            match finished {
-                Some(job) => job.add_to(&mut request),
-                None => self.reporter.add_stuck(&mut request.service),
-            }
+            self.reporter.add_stuck(&mut request.service);
 
             let response = match self.send(&request).await {
                 Ok(response) => response,

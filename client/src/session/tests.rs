@@ -1,5 +1,4 @@
-//! Tests the session against a scripted node, for replies that a real node only gives under faults
-//! or in an older release.
+//! Tests the session against a scripted node, for replies that a real node only gives under faults.
 
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Read, Write};
@@ -7,7 +6,6 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use super::timing::LEGACY_GRACE;
 use super::*;
 
 const WAIT: Limits = Limits { wait: None, connect: Duration::ZERO };
@@ -101,11 +99,6 @@ fn yours(ttl: f64, delay: f64) -> Value {
     json!({"state": "yours", "token": 7, "term": 1, "seconds_left": ttl, "ttl_seconds": ttl, "delay": delay})
 }
 
-/// A grant from a 0.2.0 node.
-fn legacy(length: f64, delay: f64) -> Value {
-    json!({"state": "yours", "token": 7, "term": 1, "seconds_left": length, "delay": delay})
-}
-
 fn state(state: &str) -> Value {
     json!({"state": state, "term": 2})
 }
@@ -138,12 +131,10 @@ fn rejects_invalid_settings() {
 
 #[tokio::test]
 async fn refreshes_a_grant_that_aged_in_a_long_poll() {
-    let node = FakeNode::start([state("held"), legacy(3.7, 0.5), legacy(3.7, 0.0)]);
-    let config = Config { grace: Some(Duration::from_secs(30)), ..node.config() };
-    let grant = hold(&mut Session::new(config).unwrap()).await;
+    let node = FakeNode::start([state("held"), yours(4.0, 0.5), yours(4.0, 0.0)]);
+    hold(&mut node.session()).await;
     assert_eq!(node.sent("wait_seconds"), json!([0.0, 60.0, 0.0]));
     assert_eq!(node.sent("attempt")[0], node.sent("attempt")[2]);
-    assert_eq!((grant.grace, grant.limited_by), (LEGACY_GRACE, Some(node.address)));
 }
 
 #[tokio::test]
@@ -234,26 +225,10 @@ async fn release_carries_the_report_until_confirmed() {
         FakeNode::start([yours(15.0, 0.0), json!({"error_code": "NO_LEADER"}), state("free")]);
     let mut session = node.job();
     hold(&mut session).await;
-    assert!(session.release(Some(FINISHED)).await);
+    session.release(Some(FINISHED)).await;
     assert_eq!(node.sent("outcome"), json!([null, "finished", "finished"]));
     assert_eq!(node.sent("exit_status"), json!([null, 3, 3]));
     assert_eq!(node.sent("done"), json!([null, null, null]));
-}
-
-#[tokio::test]
-async fn legacy_report_is_sent_only_while_the_lock_is_held() {
-    let node = FakeNode::start([legacy(3.7, 0.0), legacy(3.7, 0.0), state("free")]);
-    let mut session = node.job();
-    hold(&mut session).await;
-    assert!(session.release(Some(FINISHED)).await);
-    assert_eq!(node.sent("done"), json!([null, true, null]));
-
-    let node = FakeNode::start([legacy(1.0, 0.0), state("free")]);
-    let mut session = node.job();
-    let grant = hold(&mut session).await;
-    pace(grant.deadline - grant.ttl, grant.ttl + KILL_MARGIN).await;
-    assert!(!session.release(Some(FINISHED)).await);
-    assert_eq!((node.sent("done"), node.sent("ended")), (json!([null, null]), json!([null, true])));
 }
 
 #[cfg(target_os = "linux")]

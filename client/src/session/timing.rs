@@ -13,9 +13,6 @@ pub const KILL_MARGIN: Duration = Duration::from_millis(100);
 /// The outage that a holder with the default TTL survives, which covers one failover.
 pub const FAILOVER: Duration = Duration::from_secs(10);
 
-/// The grace period of 0.2.0, which fits its short grants.
-pub(super) const LEGACY_GRACE: Duration = Duration::from_secs(1);
-
 pub(super) fn renewal_interval(ttl: Duration) -> Duration {
     (ttl / 20).clamp(Duration::from_millis(100), Duration::from_secs(1))
 }
@@ -42,22 +39,14 @@ impl Grant {
         }
 
         let length = duration(base.seconds_left)?;
-        let reported_ttl = duration(response.ttl_seconds);
-        let ttl = reported_ttl.unwrap_or(length);
-        // Only a 0.2.0 node omits the TTL.
-        let limited_by = reported_ttl.is_none().then(|| config.node.clone());
-
-        let mut grace = config.grace_for(ttl);
-        if limited_by.is_some() {
-            grace = grace.min(LEGACY_GRACE.max(ttl / 4));
-        }
+        let ttl = duration(response.ttl_seconds)?;
 
         // The length of a grant that was waited for includes the wait.
         let until_kill = length.min(ttl).saturating_sub(KILL_MARGIN);
         // Leave time for two renewals before the grace period starts. Otherwise a healthy holder
         // would be told to stop between two renewals.
         let interval = renewal_interval(ttl);
-        let grace = grace.min(until_kill.saturating_sub(2 * interval));
+        let grace = config.grace_for(ttl).min(until_kill.saturating_sub(2 * interval));
 
         Some(Self {
             token: base.token?,
@@ -66,7 +55,6 @@ impl Grant {
             grace,
             max_outage: until_kill.saturating_sub(grace + interval),
             yields: base.yields,
-            limited_by,
             term: base.term,
         })
     }
@@ -85,9 +73,8 @@ impl Grant {
 
     /// Returns whether enough of a first grant is left at `now` to start work.
     ///
-    /// A grant to a queued request is provisional, and so may be far shorter than the TTL. A 0.2.0
-    /// node or leader does not credit the time that the request waited. An immediate request
-    /// confirms the grant in both cases.
+    /// A grant to a queued request is provisional, and so may be far shorter than the TTL. An
+    /// immediate request then confirms it.
     pub(super) fn is_usable(&self, now: Duration, long_poll: bool) -> bool {
         if now >= self.stop_at() {
             return false;
@@ -105,10 +92,6 @@ impl Grant {
             return false;
         }
         if config.ttl.is_none() && self.ttl < MAX_TTL {
-            return false;
-        }
-        // With a 0.2.0 node, no choice of options would leave a margin.
-        if self.limited_by.is_some() {
             return false;
         }
         self.max_outage < FAILOVER

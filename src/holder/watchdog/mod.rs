@@ -280,7 +280,7 @@ async fn release(
         sleep(RELEASE_TIMEOUT).await;
     };
     let is_recorded = tokio::select! {
-        result = timeout(REPORT_TIMEOUT, session.release(Some(report))) => result.unwrap_or(false),
+        result = timeout(REPORT_TIMEOUT, session.release(Some(report))) => result.is_ok(),
         () = shutdown => false,
     };
 

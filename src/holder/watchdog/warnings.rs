@@ -11,7 +11,6 @@ use crate::telemetry::log_queue::write_before_exit;
 #[derive(Default)]
 pub(super) struct Warnings {
     threads: Vec<JoinHandle<()>>,
-    has_reported_limit: bool,
     has_reported_margin: bool,
 }
 
@@ -25,32 +24,8 @@ impl Warnings {
         }
     }
 
-    /// Warns if the grant protects the command less than the user would expect.
-    pub(super) fn check_grant(&mut self, config: &Config, grant: &Grant) {
-        self.report_limit(config, grant);
-        self.report_margin(config, grant);
-    }
-
-    /// Warns once if the cluster cannot provide the TTL or the grace period that the user asked
-    /// for.
-    fn report_limit(&mut self, config: &Config, grant: &Grant) {
-        let Grant { ttl, grace, limited_by: Some(node), .. } = grant else { return };
-        let is_short = config.ttl.is_some_and(|requested| *ttl < requested)
-            || config.grace.is_some_and(|requested| *grace < requested);
-        if is_short && !self.has_reported_limit {
-            self.has_reported_limit = true;
-            self.print(format!(
-                "the TTL of {} is limited to {} and its grace period to {}, because {node} runs \
-                 ringrift-p2p 0.2.0",
-                config.name,
-                format_duration(*ttl),
-                format_duration(*grace),
-            ));
-        }
-    }
-
     /// Warns once if the grace period leaves too little of the TTL for a failover.
-    fn report_margin(&mut self, config: &Config, grant: &Grant) {
+    pub(super) fn check_grant(&mut self, config: &Config, grant: &Grant) {
         if self.has_reported_margin || !grant.grace_leaves_no_margin(config) {
             return;
         }
