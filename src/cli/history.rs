@@ -3,13 +3,12 @@
 use clap::Args;
 use core::fmt::{self, Write as _};
 use core::time::Duration;
-use ringrift_client::api::{ElectionRecord, ElectionStatusResponse, StatusResponse};
+use ringrift_client::api::{ElectionRecord, ElectionStatusResponse};
 use serde_json::json;
 use std::time::UNIX_EPOCH;
 
 use super::target::ShowArgs;
 use crate::exit::Failure;
-use crate::node_client::NodeUrl;
 use crate::state::history::{OBSERVED, Period, PeriodState, Timeline, TimelineResponse};
 use crate::terminal::text::{millis, or_dash, seconds, short_time, wrap};
 use crate::terminal::{Painter, Style, table_lines, with_header};
@@ -47,15 +46,14 @@ pub fn run(args: &HistoryArgs) -> Result<String, Failure> {
     }
 
     let painter = args.show.color.painter();
-    let (_, response) = node.read::<TimelineResponse>("/election/status?timeline=cluster")?;
-    match response.timeline {
-        Some(timeline) if args.timeline_json => Ok(format!("{:#}\n", json!(timeline))),
-        Some(timeline) => Ok(describe_timeline(&timeline, painter)?),
-        None if args.timeline_json => Err(Failure::unavailable(
-            "the node runs an earlier release, which has no timeline; upgrade it, or use --json",
-        )),
-        None => describe_elections(&node, painter),
+    let (_, election) = node.read::<TimelineResponse>("/election/status?timeline=cluster")?;
+    let Some(timeline) = election.timeline else {
+        return Err(Failure::unavailable("the node has sent no timeline"));
+    };
+    if args.timeline_json {
+        return Ok(format!("{:#}\n", json!(timeline)));
     }
+    Ok(describe_timeline(&timeline, painter)?)
 }
 
 fn describe_timeline(timeline: &Timeline, painter: Painter) -> Result<String, fmt::Error> {
@@ -124,19 +122,6 @@ fn timestamp(unix_ms: u64) -> String {
 
 fn election_time(duration: f64) -> String {
     if duration < 1.0 { millis(duration * 1e3) } else { seconds(duration) }
-}
-
-/// Lists the elections of a node that runs 0.7.0 or an earlier release.
-fn describe_elections(node: &NodeUrl, painter: Painter) -> Result<String, Failure> {
-    let (_, election) = node.read::<ElectionStatusResponse>("/election/status")?;
-    if election.last_elections.is_empty() {
-        return Ok(String::from("no elections since this node started\n"));
-    }
-
-    let now = node.read::<StatusResponse>("/status").map(|(_, status)| status.timestamp);
-    let mut out = String::new();
-    render(&mut out, &election, &now.unwrap_or_default(), usize::MAX, painter)?;
-    Ok(out)
 }
 
 /// Returns the time at which the winner became leader, or the start of the election if nobody won.

@@ -3,10 +3,8 @@
 use clap::{Args, Subcommand};
 use core::fmt::{self, Write as _};
 use core::time::Duration;
-use hyper::StatusCode;
 use ringrift_client::api::{
-    ErrorCode, ErrorResponse, JobInfo, JobOutcome, JobRun, JobsRequest, JobsResponse,
-    OperatorResponse,
+    ErrorResponse, JobInfo, JobOutcome, JobRun, JobsRequest, JobsResponse, OperatorResponse,
 };
 use ringrift_wire::LockName;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -66,12 +64,9 @@ fn read(node: &TargetArgs, job: Option<LockName>) -> Result<(String, JobsRespons
         None => "/jobs".to_owned(),
     };
     node.find()?.read_or_else(&path, |status, body| {
-        let reason = if status == StatusCode::NOT_FOUND {
-            "the node runs an earlier release: upgrade it".to_owned()
-        } else if let Ok(response) = parse::<ErrorResponse>(body) {
-            response.error
-        } else {
-            status.to_string()
+        let reason = match parse::<ErrorResponse>(body) {
+            Ok(response) => response.error,
+            Err(_) => status.to_string(),
         };
         Failure::unavailable(format!("the job history is unavailable: {reason}"))
     })
@@ -99,13 +94,8 @@ fn forget(job: LockName, user: Option<&str>, node: &TargetArgs) -> Result<String
     let mut request = JobsRequest::default();
     request.forget = Some(job.to_string());
     request.user = user;
-    match locks::post::<OperatorResponse>(node.as_target(), "/jobs", &request, "jobs") {
-        Ok(_) => Ok(format!("forgot {job}, run as {}\n", users.join(", "))),
-        Err(failure) if failure.has_code(ErrorCode::MethodNotAllowed) => {
-            Err(Failure::unavailable("the node runs an earlier release: upgrade it"))
-        }
-        Err(failure) => Err(failure),
-    }
+    locks::post::<OperatorResponse>(node.as_target(), "/jobs", &request, "jobs")?;
+    Ok(format!("forgot {job}, run as {}\n", users.join(", ")))
 }
 
 /// Returns the text to print.

@@ -252,11 +252,6 @@ fn break_lock(lock: LockName, confirmed: &[String], node: &TargetArgs) -> Result
 
     let holder = &held.base.holder;
     let token = held.base.token;
-    if held.holder_state.is_none() {
-        return Err(Failure::unavailable(
-            "the node or the leader runs an earlier release, which cannot break locks: upgrade it",
-        ));
-    }
     // The leader decides, but do not ask for a confirmation that it is certain to refuse.
     if !is_holder_gone(held)
         && let Ok(by) = holder.parse()
@@ -388,10 +383,8 @@ fn row(info: &ExtendedLockInfo) -> [String; 6] {
     ]
 }
 
-/// Returns whether the holder's machine is reachable, or may be: an earlier release does not say.
 fn is_holder_reachable(held: &ExtendedLockInfo) -> bool {
-    held.holder_state.is_none()
-        || matches!(held.holder_state(), Some(MemberState::Alive | MemberState::Suspect))
+    matches!(held.holder_state(), Some(MemberState::Alive | MemberState::Suspect))
 }
 
 fn is_holder_gone(held: &ExtendedLockInfo) -> bool {

@@ -5,8 +5,7 @@
 
 use clap::Args;
 use ringrift_client::api::{
-    ErrorCode, GossipKeys, OperatorResponse, StatusResponse, TransferTarget, TriggerRequest,
-    TriggerResponse,
+    GossipKeys, OperatorResponse, StatusResponse, TransferTarget, TriggerRequest, TriggerResponse,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -113,14 +112,7 @@ pub fn resume(args: &ResumeArgs) -> Result<String, Failure> {
         return post(&node.target(), *json, "/election/resume", &(), describe_resume);
     }
 
-    // This needs its own route: an earlier release would ignore a new field, and end the drain.
-    match post(&node.target(), *json, "/election/clear_failures", &(), describe_clearing) {
-        Err(failure) if failure.has_code(ErrorCode::NotFound) => Err(Failure::refused(
-            "`--keep-drain` requires release 1.2.0 or later on the node, and on any that forwards the \
-             command. Nothing has changed",
-        )),
-        result => result,
-    }
+    post(&node.target(), *json, "/election/clear_failures", &(), describe_clearing)
 }
 
 fn describe_clearing(response: OperatorResponse) -> String {

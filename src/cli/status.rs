@@ -171,7 +171,7 @@ fn wanted_voters(node: &NodeUrl) -> usize {
     node.read::<VotersResponse>("/voters").map_or(0, |(_, voters)| voters.wanted)
 }
 
-/// Writes the held locks if there is no summary, as when the node or the leader runs 0.3.0.
+/// Writes the held locks if the node has no recent summary from the leader.
 fn render_lock_table(
     out: &mut String,
     node: &NodeUrl,

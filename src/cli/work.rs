@@ -56,7 +56,7 @@ pub enum WorkCommand {
     ///
     /// The command exits with status 0 once a majority of the voters has stored the stop and the work has
     /// ended. The stop outlasts failovers, reboots and voter changes. Failed health checks do not count
-    /// meanwhile. Every node must run release 1.1.0 or later.
+    /// meanwhile.
     ///
     /// The status is 1 if the stop is stored, but `on_lose` has failed on a reachable voter.
     Stop {
@@ -176,10 +176,6 @@ fn post<B: Serialize>(
     };
 
     match admin::post_with_retries(target, path, || body(started_at.elapsed()), should_retry) {
-        Err(failure) if failure.has_code(ErrorCode::NotFound) => Err(Failure::refused(
-            "this node or the leader runs a release without `work`: upgrade it to 1.1.0 or later. \
-             Nothing has changed",
-        )),
         Err(failure) if failure.has_code(ErrorCode::HookFailed) => {
             Err(Failure::new(Exit::NoLeader, failure.message))
         }
@@ -198,7 +194,6 @@ mod tests {
             (r#""NOT_LEADER","address":"a:1""#, 1),
             (r#""NOT_LEADER","address":null"#, 20),
             (r#""IN_PROGRESS","retry_for_seconds":15"#, 35),
-            // A leader on 1.1.0 also gives this reply while it executes a stop.
             (r#""IN_PROGRESS""#, 0),
             (r#""TIMEOUT","retry_for_seconds":1"#, 0),
             (r#""WORK_STOPPED""#, 0),

@@ -373,7 +373,7 @@ async fn identify(ip: IpAddr, port: u16, finding: &mut VoterResult) -> Option<No
 
         let response: Value = serde_json::from_slice(&response).unwrap_or(Value::Null);
         if response[marker_field].is_null() {
-            let description = "another program is listening, possibly the legacy process";
+            let description = "another program is listening, possibly the Python orchestrator";
             finding.responder = Responder::Other(String::from(description));
             continue;
         }

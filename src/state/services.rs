@@ -61,7 +61,7 @@ pub(crate) fn describe_all(context: &Snapshot<'_>) -> Option<Vec<ServiceInfo>> {
 pub(crate) enum Verdict {
     Served,
     Unserved(Unserved),
-    /// There is no evidence, because a client or its node runs an earlier release.
+    /// There is no evidence, because the client sends none or the holder has yet to renew.
     Unknown,
 }
 
@@ -354,7 +354,7 @@ fn has_claim(entry: &CandidateStatus) -> bool {
 fn lacks_claim(entry: &CandidateStatus) -> bool {
     match entry.candidate.evidence {
         Some(evidence) => !evidence.has_claim,
-        // A plain lock reports nothing at all. Any other client runs an earlier release, and may claim.
+        // A plain lock reports nothing at all. Any other client has not said whether it claims.
         None => entry.candidate == Candidate::default(),
     }
 }

@@ -21,8 +21,6 @@ const PATH: &str = "/election/status";
 /// People ask for the history during an incident, when some voters are likely to be down.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-const EARLIER_RELEASE: &str = "it runs an earlier release";
-
 /// Returns the scope of the timeline, if the request asks for one.
 pub(in crate::http) fn requested_scope(uri: &Uri) -> Option<&str> {
     if uri.path() != PATH {
@@ -87,17 +85,13 @@ async fn fetch(mut reader: Reader) -> Result<Timeline, String> {
         return Err("it did not respond".to_owned());
     };
     let (status, body) = response?;
-    if status == StatusCode::NOT_FOUND {
-        // Such a node does not serve the route on encrypted connections.
-        return Err(EARLIER_RELEASE.to_owned());
-    }
     if status != StatusCode::OK {
         return Err(format!("it responded with {status}"));
     }
 
     match serde_json::from_slice(&body) {
         Ok(TimelineResponse { timeline: Some(timeline) }) => Ok(timeline),
-        Ok(TimelineResponse { timeline: None }) => Err(EARLIER_RELEASE.to_owned()),
+        Ok(TimelineResponse { timeline: None }) => Err("it sent no timeline".to_owned()),
         Err(error) => Err(format!("it sent an invalid response: {error}")),
     }
 }

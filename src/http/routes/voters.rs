@@ -87,7 +87,7 @@ fn voter_entries(context: &RequestContext<'_>) -> Vec<VoterEntry> {
     }
 
     // Without a voter set, show the configured voters: they are bootstrapping the cluster, or their
-    // vote store is from the first 0.1.0 release, which did not record voters.
+    // vote store has the format of 31724bf, which does not record voters.
     let mut entries = Vec::new();
     for &id in &context.info.config.voters {
         if let Some(address) = context.gossip_address(id) {

@@ -1,6 +1,6 @@
 //! A node's member list, filtered by the client.
 //!
-//! Nodes of 0.5.0 and earlier ignore the filter in a query, and would return every member.
+//! The warnings about a filter that matches nothing need the whole list.
 
 use ringrift_client::api::{ExtendedMemberInfo, MemberInfo};
 use serde::Deserialize as _;
@@ -35,17 +35,7 @@ impl MemberList {
     pub fn fetch_with_versions(node: &NodeUrl) -> Result<Self, Failure> {
         let (_, body) =
             node.read_delayed("/members?versions=true", QUEUE_TIMEOUT + FETCH_TIMEOUT)?;
-        let list = Self::from_response(node, body)?;
-
-        // Earlier releases ignore the parameter.
-        if list.members.iter().any(|member| member.json.get("version").is_none()) {
-            return Err(Failure::unavailable(format!(
-                "the node at {} runs a release before 1.3.0, which cannot list versions; upgrade \
-                 it, or select an upgraded node with --node NAME",
-                node.authority()
-            )));
-        }
-        Ok(list)
+        Self::from_response(node, body)
     }
 
     fn from_response(node: &NodeUrl, body: Map<String, Value>) -> Result<Self, Failure> {

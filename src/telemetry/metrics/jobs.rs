@@ -70,6 +70,6 @@ mod tests {
         assert!(!has_failed(&[(Interrupted, Some(143)), (Running, None)]));
         assert!(has_failed(&[(Finished, Some(1)), (Running, None)]));
         assert!(!has_failed(&[(Finished, Some(1)), (Finished, Some(0))]));
-        assert!(!has_failed(&[(Finished, None)]), "a 0.2.0 client reports no status");
+        assert!(!has_failed(&[(Finished, None)]), "a client need not report a status");
     }
 }

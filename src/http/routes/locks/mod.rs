@@ -86,8 +86,8 @@ impl Server {
             LockOp::Handover { .. } => self.move_lock(command).await,
             LockOp::Acquire { .. } => {
                 let series = request::series(&command, &request, arrival.at)?;
-                // Treat a closed connection as a withdrawal only if the request has a timeout. One
-                // without may come from a 0.2.0 client, which is allowed to half-close.
+                // Treat a closed connection as a withdrawal only if the request has a timeout. A client
+                // that sets none is allowed to half-close.
                 let can_withdraw = !wait.is_zero() && request.timeout_seconds.is_some();
                 // The client may have given up while this node was stalled. Release nothing: it may
                 // be about to retry, and a release would end the run of its job.

@@ -13,11 +13,11 @@ use crate::http::response::HttpResponse;
 /// The URL prefix of the lock routes.
 pub(super) const PATH_PREFIX: &str = "/locks/";
 
-/// The default timeout for reaching a leader. Clients of 0.2.0 give up after 1 s.
+/// The default timeout for reaching a leader. It suits a client that gives up after 1 s.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// The longest wait of a request without `timeout_seconds`, as in 0.2.0.
-const LEGACY_MAX_WAIT: Duration = Duration::from_secs(10);
+/// The longest wait of a request without `timeout_seconds`, which cannot be withdrawn.
+const MAX_WAIT_WITHOUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A shorter timeout could expire before the node has sent the request.
 const MIN_TIMEOUT: Duration = Duration::from_millis(50);
@@ -135,7 +135,8 @@ fn operation(
         });
     }
 
-    let wait_limit = if request.timeout_seconds.is_some() { MAX_WAIT } else { LEGACY_MAX_WAIT };
+    let wait_limit =
+        if request.timeout_seconds.is_some() { MAX_WAIT } else { MAX_WAIT_WITHOUT_TIMEOUT };
     let wait =
         parse_seconds("wait_seconds", base.wait_seconds)?.unwrap_or_default().min(wait_limit);
     let waited = parse_seconds("waited_seconds", base.waited_seconds)?.unwrap_or_default();
@@ -241,8 +242,11 @@ mod tests {
 
     #[test]
     fn timeout_raises_the_wait_limit() {
-        let legacy = parse(r#"{"wait_seconds":90}"#).unwrap();
-        assert_eq!((max_wait(&legacy), legacy.timeout), (LEGACY_MAX_WAIT, DEFAULT_TIMEOUT));
+        let request = parse(r#"{"wait_seconds":90}"#).unwrap();
+        assert_eq!(
+            (max_wait(&request), request.timeout),
+            (MAX_WAIT_WITHOUT_TIMEOUT, DEFAULT_TIMEOUT)
+        );
         let current = parse(r#"{"wait_seconds":90,"timeout_seconds":90}"#).unwrap();
         assert_eq!((max_wait(&current), current.timeout), (MAX_WAIT, MAX_TIMEOUT));
     }

@@ -4,7 +4,7 @@ use ringrift_client::api::{self, ExtendedLockRequest, ServiceReport};
 use ringrift_proto::locks::LockCommand;
 use ringrift_proto::time::millis_u32;
 use ringrift_wire::{
-    Addresses, Candidate, Evidence, Health, LockOp, MAX_ADDRESSES, Marks, NodeId, Reason, Stage,
+    Addresses, Candidate, Evidence, Health, MAX_ADDRESSES, Marks, NodeId, Reason, Stage,
 };
 
 use super::request::{concerns_job, parse_seconds};
@@ -16,7 +16,7 @@ use crate::state::services::UNLISTED;
 /// # Errors
 /// Returns a 400 response that names the invalid field.
 pub(super) fn describe(
-    mut command: LockCommand,
+    command: LockCommand,
     request: &ExtendedLockRequest,
     evidence: Option<api::Evidence>,
     me: NodeId,
@@ -30,12 +30,6 @@ pub(super) fn describe(
     }
 
     let candidate = candidate(service, evidence, me).map_err(HttpResponse::bad_request)?;
-    // A leader of an earlier release sees only the rank.
-    if let LockOp::Acquire { rank, .. } = &mut command.op
-        && let Some(preference) = candidate.preference
-    {
-        *rank = preference;
-    }
     Ok(LockCommand { candidate: Some(candidate), ..command })
 }
 

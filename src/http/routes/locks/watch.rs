@@ -111,8 +111,7 @@ impl Shared {
             return result;
         }
 
-        // Fall back to reading the lock table. A 0.2.0 leader does not support watches, and any
-        // leader ignores lock requests from a host that it does not trust.
+        // Fall back to reading the lock table. A leader ignores lock requests from a host that it does not trust.
         let table = self.lock_table(false).await?;
         let Some(info) = table.locks.iter().find(|info| info.base.lock == lock.as_str()) else {
             return Err(Unavailable::NoHolder(lock));
