@@ -388,7 +388,7 @@ impl Cluster {
                     let nonce = state.boot.nonce;
                     self.arrive(self.now + LATENCY, Arrival::Written { voter, nonce, write_id });
                 }
-                Output::StoreRemovals(_) | Output::StoreLegacyVoters(_) => {}
+                Output::StoreRemovals(_) => {}
                 Output::StoreTable(write) => {
                     state.table = write.state;
                     let nonce = state.boot.nonce;

@@ -616,7 +616,7 @@ impl Oracle {
                 None => break,
                 Some(Output::Persist { write_id, write }) => self.on_persist(write_id, write),
                 Some(Output::Send { to, message }) => self.on_send(to, message),
-                Some(Output::StoreRemovals(_) | Output::StoreLegacyVoters(_)) => {}
+                Some(Output::StoreRemovals(_)) => {}
                 Some(Output::StoreTable(_)) => {
                     self.table_inputs.push_back(Input::TableStored { succeeded: true });
                 }

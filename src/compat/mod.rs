@@ -15,8 +15,6 @@
 //!
 //! The rest stays with the code that it is part of:
 //!
-//! - Legacy lock messages are in the `compat` modules of the wire and protocol crates.
-//! - `store::legacy_voters` stores which voters run a release without the lock table.
 //! - `peer::keyless` is the protocol of releases up to 0.2.0, but clusters without a key still use it.
 //! - A single branch or optional field for an older node, file or installation is next to the
 //!   current case.

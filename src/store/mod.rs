@@ -16,15 +16,13 @@
 //! | `worker.rs` | the writer thread |
 //! | `table/` | the lock table, which has its own file and thread |
 //! | `removals.rs` | the nodes that operators have removed |
-//! | `legacy_voters.rs` | the voters that run a release without the lock table |
-//! | `text_file.rs` | reads and writes those two lists |
+//! | `text_file.rs` | reads and writes small text files |
 //! | `disk_probe.rs` | periodic test writes that detect a broken disk early |
 //! | `fields.rs`, `error.rs` | fixed-layout encoding, and errors |
 //!
-//! The data directory contains `votes`, `locks`, `removals`, `legacy-voters`, `check` (written by
-//! the disk probe) and `lock`. The `lock` file is locked while the process runs, and contains its
-//! process ID until it exits cleanly. The promise file is in a runtime directory, which need not
-//! survive a reboot.
+//! The data directory contains `votes`, `locks`, `removals`, `check` (written by the disk probe)
+//! and `lock`. The `lock` file is locked while the process runs, and contains its process ID until
+//! it exits cleanly. The promise file is in a runtime directory, which need not survive a reboot.
 //!
 //! # Invariants
 //!
@@ -46,7 +44,6 @@ mod error;
 pub(crate) mod fields;
 mod file;
 mod in_place;
-pub mod legacy_voters;
 mod promise;
 pub mod removals;
 pub(crate) mod slot;

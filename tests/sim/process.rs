@@ -150,7 +150,6 @@ impl World {
                 Output::Persist { .. }
                 | Output::StoreTable(_)
                 | Output::StoreRemovals(_)
-                | Output::StoreLegacyVoters(_)
                 | Output::Send { .. }
                 | Output::StartWork { .. }
                 | Output::StopWork { .. } => {}
@@ -231,8 +230,6 @@ impl World {
                     self.begin_write(host);
                 }
                 Some(Output::StoreTable(write)) => self.begin_table_write(host, write),
-                // The simulator has no nodes of earlier releases.
-                Some(Output::StoreLegacyVoters(_)) => {}
                 Some(Output::StoreRemovals(removals)) => self.hosts[host].disk.removals = removals,
                 Some(Output::Send { to, message }) => self.send(host, to, message),
                 Some(Output::Reply { command_id, reply }) => {

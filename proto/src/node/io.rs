@@ -83,9 +83,6 @@ pub enum Output {
     StoreTable(TableWrite),
     /// Store the removals for [`super::Node::restore_removals`]. No acknowledgement is expected.
     StoreRemovals(Vec<Removal>),
-    /// Store the voters that were last seen running a release without the lock table, for
-    /// [`super::Node::restore_legacy_voters`]. No acknowledgement is expected.
-    StoreLegacyVoters(Vec<NodeId>),
     Send {
         to: SocketAddr,
         message: Message,

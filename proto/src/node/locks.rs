@@ -145,11 +145,6 @@ impl Node {
         }
     }
 
-    /// Restores the last [`Output::StoreLegacyVoters`]. Call this at startup.
-    pub fn restore_legacy_voters(&mut self, voters: &[NodeId]) {
-        self.locks.restore_legacy_voters(voters);
-    }
-
     pub(super) fn accepts_lock_messages_from(&self, sender: Sender) -> bool {
         let is_at_own_addr = sender.trust == Trust::Verified
             || (self.setup().has_key && sender.trust == Trust::Known);
@@ -193,9 +188,6 @@ impl Node {
                     }
                 }
                 locks::Output::StoreTable(write) => self.push(Output::StoreTable(write)),
-                locks::Output::StoreLegacyVoters(voters) => {
-                    self.push(Output::StoreLegacyVoters(voters));
-                }
                 locks::Output::Notify(event) => self.push(Output::Notify(Event::Lock(event))),
                 locks::Output::Reply { command_id, result } => {
                     self.reply(command_id, reply_from(self.id, result));

@@ -24,7 +24,6 @@ pub(super) const fn changes_leadership(output: &Output) -> bool {
         Output::Persist { .. }
         | Output::StoreTable(_)
         | Output::StoreRemovals(_)
-        | Output::StoreLegacyVoters(_)
         | Output::Send { .. }
         | Output::StartWork { .. }
         | Output::StopWork { .. }

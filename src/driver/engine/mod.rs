@@ -66,7 +66,7 @@ use crate::state::NodeInfo;
 use crate::state::succession::is_worker;
 use crate::store::disk_probe::DiskProbeResult;
 use crate::store::worker::{WriteRequest, WriteResult};
-use crate::store::{legacy_voters, removals, text_file};
+use crate::store::{removals, text_file};
 use crate::system::clock::Clock;
 use crate::telemetry::Metrics;
 use crate::telemetry::events::{is_published, log_event};
@@ -177,7 +177,6 @@ pub struct Engine<M, S, C> {
     version_skew: VersionSkew,
     unreadable: UnreadableTracker,
     removals: text_file::Writer,
-    legacy_voters: text_file::Writer,
 }
 
 impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
@@ -193,10 +192,6 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     ) -> Self {
         Self {
             removals: text_file::Writer::new(handles.info.data_dir.clone(), removals::FILE),
-            legacy_voters: text_file::Writer::new(
-                handles.info.data_dir.clone(),
-                legacy_voters::FILE,
-            ),
             node,
             socket,
             clock,
@@ -592,9 +587,6 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 }
             }
             Output::StoreRemovals(list) => self.removals.store(removals::format(&list)),
-            Output::StoreLegacyVoters(list) => {
-                self.legacy_voters.store(legacy_voters::format(&list));
-            }
             Output::Send { to, message } => self.send(to, message),
             Output::Notify(event) => {
                 self.handles.metrics.record(&event, now);
