@@ -10,7 +10,6 @@
 //! enough.
 
 use core::time::Duration;
-use ringrift_proto::locks::compat::{Capability, Releases};
 use ringrift_proto::locks::{
     LeaderContext, LockManager, Quorum, Replica, Replication, RescueFetch, StoredTable,
 };
@@ -119,7 +118,8 @@ struct Node {
     replica: Replica,
     disk: StoredTable,
     writing: Option<StoredTable>,
-    releases: Releases,
+    /// The latest process of each voter that this node has heard from.
+    known_nonces: BTreeMap<u8, u64>,
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -211,22 +211,23 @@ impl State {
     fn learn_process(&mut self, node: u8, other: u8) {
         let nonce = self.node(other).nonce;
         if node != other && self.voters & 1 << other != 0 {
-            self.node(node).releases.set(id(other), nonce, Capability::Table);
+            self.node(node).known_nonces.insert(other, nonce);
         }
     }
 
     fn set_voters(&mut self, voters: u8) {
         (self.previous_voters, self.voters) = (Some(self.voters), voters);
         self.version += 1;
-        let set = self.voter_set();
-        self.nodes.iter_mut().for_each(|node| node.releases.retain(&set));
+        for node in &mut self.nodes {
+            node.known_nonces.retain(|other, _| voters & 1 << other != 0);
+        }
     }
 
     fn restart(&mut self, index: u8) {
         self.leader.take_if(|leader| leader.node == index);
         let node = self.node(index);
         (node.replica, node.writing) = (Replica::new(node.disk.clone()), None);
-        node.releases = Releases::default();
+        node.known_nonces.clear();
         node.nonce += 1;
     }
 }
@@ -245,8 +246,7 @@ impl Cluster {
         let voters = state.voter_set();
         let Some(leader) = &mut state.leader else { return Ok(()) };
         let node = &mut state.nodes[usize::from(leader.node)];
-        let releases = node.releases.clone();
-        let quorum = Quorum { me: id(leader.node), voters: &voters, releases: &releases };
+        let quorum = Quorum { me: id(leader.node), voters: &voters };
         let was_recovered = leader.replication.is_recovered();
         if let Some(missed) = leader.replication.take_missed() {
             // The model appends grants without a manager, so it has none to keep.
@@ -312,9 +312,7 @@ impl Cluster {
         let node = &mut state.nodes[usize::from(to)];
         let leader = state.leader.as_mut().filter(|leader| leader.node == to);
         // Membership drops the datagrams of a process once it knows of a later one.
-        let is_outdated = node.releases.latest(id(from)).is_some()
-            && (nonce + 1..nonce + 64)
-                .any(|later| node.releases.of_process(id(from), later).is_some());
+        let is_outdated = node.known_nonces.get(&from).is_some_and(|&known| known > nonce);
         let mut replies = Vec::new();
         match (packet.message.clone(), leader) {
             _ if is_outdated => {}
@@ -378,7 +376,7 @@ impl Cluster {
     fn heartbeat(&self, state: &mut State, voter: u8) -> Result<(), Violation> {
         let Some(leader) = &mut state.leader else { return Ok(()) };
         let (me, nonce) = (leader.node, state.nodes[usize::from(voter)].nonce);
-        if state.nodes[usize::from(me)].releases.of_process(id(voter), nonce).is_none() {
+        if state.nodes[usize::from(me)].known_nonces.get(&voter) != Some(&nonce) {
             leader.replication.on_restart(id(voter));
         }
         state.node(voter).term = state.term;
@@ -481,7 +479,7 @@ impl Cluster {
             }
         }
         let voters = state.voter_set();
-        let quorum = Quorum { me: id(leader.node), voters: &voters, releases: &node.releases };
+        let quorum = Quorum { me: id(leader.node), voters: &voters };
         let may_change = leader.replication.allows_voter_change(quorum, &node.replica)
             || self.is(Mutation::ChangesVotersFreely);
         if self.voter_changes && may_change {
@@ -506,8 +504,9 @@ impl System for Cluster {
             disk.table
                 .apply(&Change::Flags(TableFlags { long_grants: true, ..TableFlags::default() }));
         }
-        let (replica, releases) = (Replica::new(disk.clone()), Releases::default());
-        let node = Node { nonce: 1, term: 1, replica, disk, writing: None, releases };
+        let replica = Replica::new(disk.clone());
+        let node =
+            Node { nonce: 1, term: 1, replica, disk, writing: None, known_nonces: BTreeMap::new() };
         let mut state = State {
             now: Instant::ZERO,
             term: 1,

@@ -10,12 +10,11 @@ use ringrift_wire::{
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::anchor::PromiseReports;
-use super::compat::{Capability, Releases};
 use super::congestion::QuorumLatency;
 use super::io::{CommitStall, LeaderContext, LockStatus, LockTableStatus, Requester, Response};
 use super::manager::LockManager;
 use super::replica::Replica;
-use super::replication::{Quorum, Replication};
+use super::replication::Replication;
 use super::service::{Context, Destination, ElectionOutput, LockServiceStatus, Output, OwnLease};
 use super::table::Table;
 use super::{MAX_PENDING, STALE_AFTER, millis};
@@ -68,7 +67,6 @@ pub(super) struct Leader {
 /// What a leader needs from the rest of the lock service during one step.
 pub(super) struct Shared<'a> {
     pub(super) replica: &'a mut Replica,
-    pub(super) releases: &'a Releases,
     pub(super) outputs: &'a mut VecDeque<Output>,
 }
 
@@ -96,10 +94,6 @@ impl Leader {
             self.repeats.keys().next().copied(),
         ];
         deadlines.into_iter().flatten().min()
-    }
-
-    pub(super) fn has_requests(&self) -> bool {
-        !self.inbox.is_empty()
     }
 
     pub(super) fn on_request(&mut self, now: Instant, from: Requester, request: LockRequest) {
@@ -207,7 +201,7 @@ impl Leader {
             let lagging = ElectionOutput::Lagging(self.lagging.clone());
             shared.outputs.push_back(Output::Election(lagging));
         }
-        if self.replication.allows_voter_change(shared.quorum(cx), shared.replica) {
+        if self.replication.allows_voter_change(cx.quorum(), shared.replica) {
             let permission = ElectionOutput::AllowVoterChange(cx.voters.id);
             shared.outputs.push_back(Output::Election(permission));
         }
@@ -216,7 +210,7 @@ impl Leader {
     }
 
     fn replicate(&mut self, cx: &Context<'_>, lease: OwnLease, shared: &mut Shared<'_>) {
-        let quorum = shared.quorum(cx);
+        let quorum = cx.quorum();
         for (voter, sync) in self.replication.poll(cx.now, lease.term, quorum, shared.replica) {
             let (to, message) = (Destination::Voter(voter), Message::TableSync(sync));
             shared.outputs.push_back(Output::Send { to, message });
@@ -233,7 +227,7 @@ impl Leader {
         let round_trip =
             reachable_voters.map(|id| cx.members.distance(id)).max().unwrap_or_default();
 
-        let commit_index = self.replication.committed(shared.quorum(cx), shared.replica);
+        let commit_index = self.replication.committed(cx.quorum(), shared.replica);
         let is_stalled = self.uncommitted.0.is_some_and(|(index, at)| {
             index > commit_index && cx.now.since(at) > MAX_COMMIT_TIME + round_trip * 2
         });
@@ -305,18 +299,12 @@ impl Leader {
     /// Updates what is waiting to be stored. Returns whether the lagging voters have changed.
     fn track_lag(&mut self, cx: &Context<'_>, shared: &Shared<'_>) -> bool {
         let last_index = shared.replica.version().index;
-        let commit_index = self.replication.committed(shared.quorum(cx), shared.replica);
+        let commit_index = self.replication.committed(cx.quorum(), shared.replica);
         self.uncommitted.update(cx.now, commit_index, last_index);
 
         self.unstored.retain(|&id, _| cx.voters.contains(id));
         let mut lagging = BTreeSet::new();
         for (id, stored_index) in self.stored_indexes(cx, shared.replica).collect::<Vec<_>>() {
-            // Earlier releases have no table to catch up with.
-            if id != cx.me && shared.releases.latest(id) != Some(Capability::Table) {
-                self.unstored.remove(&id);
-                continue;
-            }
-
             let stored_index = stored_index.unwrap_or(0);
             let unstored = self.unstored.entry(id).or_default();
             unstored.update(cx.now, stored_index, last_index);
@@ -365,15 +353,6 @@ impl Leader {
             commit_stall,
             lagging_voters: self.lagging.iter().copied().collect(),
         }
-    }
-}
-
-impl<'a> Shared<'a> {
-    const fn quorum<'b>(&self, cx: &Context<'b>) -> Quorum<'b>
-    where
-        'a: 'b,
-    {
-        Quorum { me: cx.me, voters: cx.voters, releases: self.releases }
     }
 }
 

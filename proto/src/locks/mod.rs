@@ -23,7 +23,6 @@
 //! | `tenures` | how the programs of recent holders have fared |
 //! | `requests` | the client's node: retransmits requests until a leader responds |
 //! | `interruptions` | the client's node: notices when late renewals interrupt a virtual IP |
-//! | `compat` | nodes of earlier releases |
 //!
 //! # Replication
 //!
@@ -79,7 +78,6 @@
 //! `tests/model` checks these rules, and shows what breaks without each of them.
 
 pub mod anchor;
-pub mod compat;
 mod congestion;
 mod fetch;
 mod interruptions;

@@ -10,7 +10,6 @@ use ringrift_wire::{
 };
 use std::collections::BTreeMap;
 
-use super::compat::{Capability, Releases};
 use super::fetch::{Fetch, INITIAL_RETRY_DELAY, Retry};
 use super::quarantine::{LateRecovery, MissedChanges, QuarantineCause};
 use super::replica::Replica;
@@ -27,12 +26,11 @@ const WAIT_TO_AVOID_SETTLING: Duration = Duration::from_millis(100);
 /// How long recovery waits for more voters if their replicas might make the quarantine unnecessary.
 const WAIT_TO_AVOID_QUARANTINE: Duration = Duration::from_secs(3);
 
-/// The current voters, and the release that each of them runs.
+/// The current voters, and the leader among them.
 #[derive(Clone, Copy, Debug)]
 pub struct Quorum<'a> {
     pub me: NodeId,
     pub voters: &'a VoterSet,
-    pub releases: &'a Releases,
 }
 
 /// What the leader knows about the replica of another voter.
@@ -258,10 +256,9 @@ impl Replication {
         let unread: Vec<_> =
             self.voters.keys().copied().filter(|&voter| self.is_unread(voter)).collect();
         for (&(id, store), progress) in &mut self.voters {
-            let has_table = quorum.releases.latest(id) == Some(Capability::Table);
             // A table that the recovery has yet to read must not be overwritten.
             let awaits_recovery = progress.status.is_some() && unread.contains(&(id, store));
-            if !has_table || awaits_recovery || progress.has_stored(head) {
+            if awaits_recovery || progress.has_stored(head) {
                 progress.retry = Retry::default();
                 continue;
             }

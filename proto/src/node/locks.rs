@@ -66,7 +66,6 @@ impl Surroundings<'_> {
             term: core.record().term,
             drift_ppm: election.params().clock_drift_ppm,
             voters,
-            is_changing_voters: election.is_changing_voters(),
             lease,
             past_promises: core.past_promises(),
             last_leader,

@@ -1,7 +1,6 @@
 //! Runs the production recovery far enough to learn what a late voter's table adds.
 
 use core::time::Duration;
-use ringrift_proto::locks::compat::{Capability, Releases};
 use ringrift_proto::locks::{MissedChanges, Quorum, Replica, Replication, StoredTable, Table};
 use ringrift_proto::time::Instant;
 use ringrift_wire::{Change, TableFlags, TableSync, TableVersion, Voter, VoterSet, VoterSetId};
@@ -25,9 +24,7 @@ pub fn missed_changes(recovered: &Table, late: &Table) -> Option<MissedChanges> 
     let (mut own, mut late) = (replica(1, recovered), replica(2, late));
     let voter = |node| Voter { id: id(node), store: STORE, address: ADDRESS };
     let voters = VoterSet::new(VoterSetId::default(), (0..3).map(voter));
-    let mut releases = Releases::default();
-    (1..3).for_each(|node| releases.set(id(node), NONCE, Capability::Table));
-    let quorum = Quorum { me: id(0), voters: &voters, releases: &releases };
+    let quorum = Quorum { me: id(0), voters: &voters };
 
     let mut replication = Replication::new(TERM);
     let mut now = Instant::ZERO;

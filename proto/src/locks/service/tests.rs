@@ -71,7 +71,6 @@ impl Survivor {
             term: TERM,
             drift_ppm: 0,
             voters: &self.voters,
-            is_changing_voters: false,
             lease: self.lease,
             past_promises: &self.promises,
             last_leader: None,
