@@ -34,39 +34,6 @@ impl<'a> Problems<'a> {
         } else {
             self.add(Kind::WorkStopped, text, fix);
         }
-        self.check_voters_without_stop_support();
-    }
-
-    /// Returns the voters that seem to count, but whose release cannot follow a leader during the stop.
-    pub(super) fn voters_excluded_by_stop(&self) -> Vec<NodeId> {
-        let status = self.view.status;
-        if status.voter_set.work_stop.is_none() {
-            return Vec::new();
-        }
-        self.voters_where(|voter| {
-            status.can_vote(voter) && status.without_stop_support.contains(&voter.id)
-        })
-    }
-
-    /// Reports such voters if the quorum needs them. No leadership then lasts long enough for its summary
-    /// to show that they do not acknowledge it.
-    fn check_voters_without_stop_support(&mut self) {
-        let excluded = self.voters_excluded_by_stop();
-        if excluded.is_empty() || self.view.voters_alive >= self.view.status.quorum + excluded.len()
-        {
-            return;
-        }
-
-        let names = format_list(&excluded);
-        let text = format!(
-            "No leader can keep its lease: the quorum needs {names}, but a release before 1.1.0 cannot \
-             follow a leader whose work is stopped"
-        );
-        self.add(
-            Kind::VoteNotCounted,
-            text,
-            format!("Upgrade {names}, or start the missing voters"),
-        );
     }
 
     /// Reports the failures of this node's leader work and hooks.
@@ -382,24 +349,6 @@ mod tests {
     use super::*;
     use crate::diagnosis::tests::{other_live_voter, texts};
     use crate::telemetry::fixtures;
-    use ringrift_wire::WorkStop;
-    use std::sync::Arc;
-
-    #[test]
-    fn old_voter_is_named_if_a_stopped_cluster_needs_it() {
-        let mut status = fixtures::leader();
-        let id = other_live_voter(&status);
-        status.without_stop_support = vec![id];
-        status.quorum = status.voters_alive();
-        assert!(texts(&status, "vote_not_counted", id).is_empty());
-
-        let stop = WorkStop { since_unix: 1, overdue_unix: 2 };
-        Arc::make_mut(&mut status.voter_set).work_stop = Some(stop);
-        assert_eq!(texts(&status, "vote_not_counted", id).len(), 1);
-
-        status.quorum -= 1;
-        assert!(texts(&status, "vote_not_counted", id).is_empty());
-    }
 
     #[test]
     fn failed_work_on_another_voter_is_reported() {

@@ -190,12 +190,7 @@ impl Problems<'_> {
     }
 
     pub(super) fn check_stalls(&mut self) {
-        let mut lengths = self.stall_lengths();
-        // A longer lease would not help a leader that such voters cannot acknowledge.
-        if !self.voters_excluded_by_stop().is_empty() {
-            lengths.remove(&None);
-        }
-
+        let lengths = self.stall_lengths();
         let info = self.context.info;
         let has_work = info.work.load().configured;
         let (memory, _) = info.config.lease_memory(has_work);

@@ -215,13 +215,6 @@ impl Problems<'_> {
         }
         text += self.bare_quorum_warning();
 
-        if self.voter_summary(id).is_some_and(|voter| voter.cannot_read_stop) {
-            let fix = format!(
-                "Upgrade {id}: a release before 1.1.0 cannot follow a leader whose work is stopped"
-            );
-            return self.add(Kind::VoteNotCounted, text, fix);
-        }
-
         let address = self.context.gossip_address(id).map(|address| format!(", {address}"));
         let fix = format!(
             "If a node of another cluster has taken its address{}, stop that node and start {id}. \

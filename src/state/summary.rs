@@ -259,9 +259,6 @@ pub struct VoterSummary {
     pub unacknowledged_seconds: Option<f64>,
     /// For how long its copy of the lock table has been behind the leader's.
     pub lagging_seconds: Option<f64>,
-    /// Whether the work is stopped, and the voter runs a release that cannot read that.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
-    pub cannot_read_stop: bool,
 }
 
 /// A change to the lock table that a majority of the voters has not stored.

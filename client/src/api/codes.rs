@@ -171,8 +171,6 @@ named_enum! {
         NotReached = "NOT_REACHED",
         /// The new voter does not acknowledge the leader's heartbeats.
         NotReady = "NOT_READY",
-        /// A node runs a release that does not support `work stop`.
-        OldNode = "OLD_NODE",
         /// A forwarded command comes from a newer release.
         OtherRelease = "OTHER_RELEASE",
         /// The voter's promise to the previous leader has not expired yet.

@@ -6,8 +6,7 @@
 //! return.
 //!
 //! An announcement is encoded as a [`Nack`] whose target is its sender, which never occurs in an
-//! indirect probe. Earlier releases ignore such a nack, whereas they would count a bulletin as a
-//! malformed datagram. A bulletin is therefore sent only to a node that has sent an announcement.
+//! indirect probe.
 
 use ringrift_wire::{Bulletin, MAX_SECTIONS, Message, Nack, NodeId, RemovalState};
 use std::collections::BTreeMap;
@@ -24,6 +23,11 @@ const ANNOUNCE_INTERVALS: u32 = 5;
 /// Maximum number of members that are notified of a removal directly. The others learn of it from
 /// periodic announcements.
 const MAX_DIRECT_NOTICES: usize = 256;
+
+/// A 1.3.6 node announces this digest to ask whether a member can read a stop of the leader's work.
+/// It refuses `work stop` if the member responds with a bulletin instead of [`STOP_SUPPORT_REPLY`].
+const STOP_SUPPORT_QUERY: u32 = u32::MAX;
+const STOP_SUPPORT_REPLY: u32 = u32::MAX - 1;
 
 /// A member whose configuration differs from this node's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +58,7 @@ impl Node {
     }
 
     /// Appends the digest of a part of a section, if this node has settings. It can differ only if its
-    /// section does, so announcements leave it out, and still equal those of a release that lacks it.
+    /// section does, so announcements leave it out.
     pub fn add_subsection(&mut self, digest: u32) {
         if (1..MAX_SECTIONS).contains(&self.bulletins.settings.len()) {
             self.bulletins.settings.push(digest);
@@ -129,7 +133,6 @@ impl Node {
         }
         self.bulletins.next_announcement =
             now + self.membership.probe_interval() * ANNOUNCE_INTERVALS;
-        self.survey_voters();
         self.tick_lost_voters(now);
         self.tick_removal_sync(now);
 
@@ -189,10 +192,9 @@ impl Node {
     pub(super) fn on_bulletin_message(&mut self, sender: Sender, message: &Message) {
         match message {
             Message::Nack(Nack { request_id: digest, target }) if *target == sender.id => {
-                if self.on_support_announcement(sender, *digest) {
-                    return;
-                }
-                if *digest == self.bulletin_digest() {
+                if *digest == STOP_SUPPORT_QUERY {
+                    self.send_announcement(sender.id, STOP_SUPPORT_REPLY);
+                } else if *digest == self.bulletin_digest() {
                     self.on_removals_synced(sender.id);
                     self.bulletins.mismatches.remove(&sender.id);
                 } else {
@@ -200,7 +202,6 @@ impl Node {
                 }
             }
             Message::Bulletin(bulletin) => {
-                self.record_bulletin_from(sender);
                 let pairs = self.bulletins.settings.iter().zip(&bulletin.settings).enumerate();
                 let sections: Vec<usize> = pairs
                     .filter(|(_, (own, other))| own != other)

@@ -191,14 +191,8 @@ impl Compiler {
         let has_failed_store =
             voter.last_response.is_some_and(|(_, response)| response.is_store_failure());
         if unacknowledged_seconds.is_some() && !has_failed_store {
-            let cannot_read_stop = status.voter_set.work_stop.is_some()
-                && status.without_stop_support.contains(&voter.id);
             // Whatever responds at its address may not be this voter.
-            return VoterSummary {
-                unacknowledged_seconds,
-                cannot_read_stop,
-                ..VoterSummary::default()
-            };
+            return VoterSummary { unacknowledged_seconds, ..VoterSummary::default() };
         }
 
         let is_lagging = status.lagging_voters.contains(&voter.id);
@@ -212,7 +206,6 @@ impl Compiler {
             fetch_error: if is_unfetched { observed.fetch_error.clone() } else { None },
             unacknowledged_seconds,
             lagging_seconds: observed.lagging.update(now, is_lagging, STALL_AFTER),
-            cannot_read_stop: false,
         }
     }
 }

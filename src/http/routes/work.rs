@@ -100,7 +100,7 @@ impl Server {
         *note = if is_stop {
             Some(self.verify_stop().await?)
         } else {
-            self.with_context(|context| describe_other_voters(context, operation))
+            self.with_context(describe_other_voters)
         };
         Ok(reply)
     }
@@ -265,31 +265,20 @@ fn describe_stopped_work(context: &RequestContext<'_>) -> String {
     note + "Programs that follow /leader or hold a lock continue"
 }
 
-/// Warns of the voters that may lead later, and that a deployment or this command has missed.
-fn describe_other_voters(context: &RequestContext<'_>, operation: WorkOperation) -> Option<String> {
+/// Warns of the voters that may lead later, and that a deployment may have missed.
+fn describe_other_voters(context: &RequestContext<'_>) -> Option<String> {
     let mut absent = Vec::new();
-    let mut outdated = Vec::new();
     for voter in context.voters() {
-        if voter.priority.eligibility == Eligibility::NeverLeads {
-            continue;
-        }
-        if !context.view.is_reachable(voter.id) {
+        let may_lead = voter.priority.eligibility != Eligibility::NeverLeads;
+        if may_lead && !context.view.is_reachable(voter.id) {
             absent.push(voter.id);
-        } else if context.view.status.without_stop_support.contains(&voter.id) {
-            outdated.push(voter.id);
         }
+    }
+    if absent.is_empty() {
+        return None;
     }
 
-    let mut notes = Vec::new();
-    if !absent.is_empty() {
-        let names = format_list(&absent);
-        notes.push(format!("{names} cannot be reached, and may have missed a deployment"));
-    }
-    if !outdated.is_empty() && operation == WorkOperation::Restart {
-        let names = format_list(&outdated);
-        notes.push(format!("the release on {names} keeps its failures as leader until `resume`"));
-    }
-    (!notes.is_empty()).then(|| notes.join("; "))
+    Some(format!("{} cannot be reached, and may have missed a deployment", format_list(&absent)))
 }
 
 pub(in crate::http) fn report(context: &RequestContext<'_>) -> WorkResponse {
