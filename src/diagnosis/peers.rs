@@ -164,18 +164,8 @@ impl Problems<'_> {
     }
 
     fn check_version_mismatch(&mut self) {
-        let older_nodes = self.unreadable_matching(|error| error == DecodeError::Version(0));
         let newer_nodes =
             self.unreadable_matching(|error| matches!(error, DecodeError::Version(1..)));
-
-        if !older_nodes.is_empty() {
-            let text = format!(
-                "This release is incompatible with the first 0.1.0 release, found on {}",
-                format_list(&older_nodes)
-            );
-            let fix = "Stop all nodes, upgrade them, then start them again";
-            self.add(Kind::OtherRelease, text, fix.to_owned());
-        }
 
         if !newer_nodes.is_empty() {
             let text = format!(

@@ -20,14 +20,6 @@ pub const OLDEST_VERSION: u8 = 1;
 /// with which `tests/slow/upgrade` exercises a format change.
 pub const VERSION: u8 = if cfg!(feature = "next-version") { 2 } else { 1 };
 
-/// A datagram that makes a node of the first 0.1.0 release log that it needs an upgrade. It is a
-/// bare header with an unsupported version, and that node reads no further.
-pub const UPGRADE_NOTICE: [u8; HEADER_LEN] = {
-    let mut header = [0; HEADER_LEN];
-    (header[0], header[1], header[2]) = (MAGIC[0], MAGIC[1], u8::MAX);
-    header
-};
-
 /// The flags byte of an unencrypted datagram.
 pub(crate) const PLAIN: u8 = 0;
 /// The flags byte of an encrypted datagram. No other flag is defined.

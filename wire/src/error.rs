@@ -70,26 +70,6 @@ decode_errors! {
     Replayed "replayed"
 }
 
-impl DecodeError {
-    /// Reports a malformed payload as `Version(0)`, and leaves other errors unchanged.
-    ///
-    /// A datagram with a valid checksum was not damaged in transit, and no build since the second
-    /// 0.1.0 release writes truncated payloads, invalid integers or invalid names. The first 0.1.0
-    /// release used a different layout under the same version number, so these errors identify it.
-    #[must_use]
-    pub const fn or_legacy_version(self) -> Self {
-        match self {
-            Self::Name
-            | Self::Truncated
-            | Self::Number
-            | Self::TooManyUpdates
-            | Self::Trailing
-            | Self::NotMinimal => Self::Version(0),
-            other => other,
-        }
-    }
-}
-
 /// The reason why a message cannot be encoded. It always indicates a bug in the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum EncodeError {

@@ -125,7 +125,7 @@ pub use candidate::{
     Addresses, Candidate, Evidence, Health, MAX_ADDRESSES, Marks, Reason, ServiceRequest, Stage,
 };
 pub use codec::{decode, encode, encode_as};
-pub use envelope::{Envelope, OLDEST_VERSION, UPGRADE_NOTICE, VERSION, cluster_tag};
+pub use envelope::{Envelope, OLDEST_VERSION, VERSION, cluster_tag};
 pub use error::{DecodeError, EncodeError};
 pub use id::{Boot, NodeId, NodeIdError};
 pub use kind::Kind;

@@ -344,7 +344,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 } else {
                     metrics.rejected.add([error.as_str()], 1);
                     if let DecodeError::Version(version) = *error {
-                        self.version_skew.on_rejected(now, version, from);
+                        self.version_skew.log_once(version, from);
                     }
                     self.unreadable.on_rejected(&self.handles.info, now, *error, from);
                 }
