@@ -7,7 +7,6 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | [`log_targets`] | the log targets of modules that have moved |
-//! | [`store`] | decodes the vote store of the first 0.1.0 release |
 //! | [`state`] | the latest comparison with the orchestrator |
 //! | [`http`] | legacy routes and JSON fields |
 //! | [`shadow`] | compares this node with a running orchestrator |
@@ -24,4 +23,3 @@ pub mod http;
 pub mod log_targets;
 pub mod shadow;
 pub mod state;
-pub mod store;

@@ -11,6 +11,7 @@
 //! | `file.rs` | opens its files without following links |
 //! | `votes_file.rs` | opens and creates `votes` |
 //! | `slot.rs` | the format of `votes`: two slots, written alternately |
+//! | `short_slot.rs` | decodes the slots of the first 0.1.0 release |
 //! | `promise.rs` | the promise file |
 //! | `in_place.rs` | allows votes to be written on a full disk |
 //! | `worker.rs` | the writer thread |
@@ -41,12 +42,13 @@
 mod data_dir;
 pub mod disk_probe;
 mod error;
-pub(crate) mod fields;
+mod fields;
 mod file;
 mod in_place;
 mod promise;
 pub mod removals;
-pub(crate) mod slot;
+mod short_slot;
+mod slot;
 pub mod table;
 pub mod text_file;
 mod votes_file;

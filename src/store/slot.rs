@@ -27,7 +27,7 @@
 //! Integers are little endian. Unlisted bytes are reserved and zero. The magic and the version have
 //! the same position in every version, and are read first, because the position of the checksum
 //! depends on the version. Version 0.1.0 was released twice, and the first release used a different
-//! layout under version 1; see `compat/store.rs`.
+//! layout under version 1; see `short_slot.rs`.
 //!
 //! # Invariants
 //!
@@ -47,7 +47,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use super::fields::{Reader, Writer, has_valid_checksum};
-use crate::compat;
+use super::short_slot;
 
 /// The Unix times of the most recent starts after a crash, newest first. Unused entries are 0.
 pub type UncleanStarts = [u64; 8];
@@ -224,7 +224,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Option<Slot>, u32> {
         return Ok(Some(slot));
     }
     // The first release used another layout under the same version.
-    Ok(compat::store::decode(bytes))
+    Ok(short_slot::decode(bytes))
 }
 
 fn read_fields(version: u32, reader: &mut Reader<'_>) -> Option<Slot> {

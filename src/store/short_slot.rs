@@ -1,5 +1,5 @@
-//! Decodes the slots of the first 0.1.0 release, which used the same magic and version with a
-//! different layout.
+//! Decodes the 512-byte slots of the first 0.1.0 release, which have the same magic and version as
+//! current ones, but a different layout.
 //!
 //! This layout is never written. The first start writes the other slot in the current layout, and
 //! later starts use that one.
@@ -29,14 +29,14 @@ use core::time::Duration;
 use ringrift_proto::election::record::VoteRecord;
 use ringrift_wire::Boot;
 
-use crate::store::fields::{Reader, has_valid_checksum};
-use crate::store::slot::{OLDEST_VERSION, Slot, UncleanStarts};
+use super::fields::{Reader, has_valid_checksum};
+use super::slot::{OLDEST_VERSION, Slot, UncleanStarts};
 
 /// Length of a slot in bytes.
 const SLOT_LEN: usize = 512;
 
 /// Decodes the slot at the start of `bytes`. The caller has checked the magic and the version.
-pub(crate) fn decode(bytes: &[u8]) -> Option<Slot> {
+pub(super) fn decode(bytes: &[u8]) -> Option<Slot> {
     let bytes = bytes.get(..SLOT_LEN)?;
     if !has_valid_checksum(bytes) {
         return None;
