@@ -438,8 +438,12 @@ fn no_write_follows_a_link() {
     let opened = fixture.open().unwrap();
     assert!(opened.store.disk_probe().run().error.is_none());
     text_file::write(&data_dir, removals::FILE, "text").unwrap();
-    let options =
-        table::TableOptions { node: fixture.start.node, nonce: 2, previous_nonce: Some(1) };
+    let options = table::TableOptions {
+        node: fixture.start.node,
+        nonce: 2,
+        previous_nonce: Some(1),
+        is_voter: true,
+    };
     let (mut file, state) = table::open(&data_dir, options).unwrap();
     file.write(&state, None).unwrap();
 

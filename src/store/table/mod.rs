@@ -4,9 +4,9 @@
 //!
 //! 1. A write is atomic, and an ordinary one costs a single `fdatasync`.
 //! 2. A table that cannot be loaded is [`Lost`](ReplicaHealth::Lost), never empty or older than it
-//!    was.
-//! 3. Every start is recorded here as well as in `votes`. Release 0.2.0 ignores this file, so a
-//!    start that is recorded only in `votes` makes the table [`Stale`](ReplicaHealth::Stale).
+//!    was. On a voter, a missing file counts as a damaged one.
+//! 3. Every start is recorded here as well as in `votes`. A start that is recorded only in `votes`
+//!    makes the table [`Stale`](ReplicaHealth::Stale).
 //! 4. The file is preallocated and compacted when half of it is used, so the other half is a
 //!    reserve for a full disk.
 //! 5. A failure to write does not stop the node: elections do not depend on this file.
@@ -42,6 +42,8 @@ pub struct TableOptions {
     pub nonce: u64,
     /// The boot nonce that `votes` held before this start; `None` if the vote store is new.
     pub previous_nonce: Option<u64>,
+    /// Whether the voter set in `votes` lists this vote store.
+    pub is_voter: bool,
 }
 
 /// The `locks` file of a data directory whose vote store this process holds.
@@ -72,7 +74,7 @@ pub fn open(
     data_dir: &Path,
     options: TableOptions,
 ) -> Result<(TableFile, StoredTable), StoreError> {
-    let TableOptions { node, nonce, previous_nonce } = options;
+    let TableOptions { node, nonce, previous_nonce, is_voter } = options;
     let path = data_dir.join(FILE_NAME);
     let mut file = TableFile { path, owner: owner(node), nonce, log: None };
     let Some(previous_nonce) = previous_nonce else { return Ok((file, StoredTable::default())) };
@@ -81,10 +83,7 @@ pub fn open(
     match file.load() {
         Ok(Ok(Log { mut state, nonce, .. })) => {
             if nonce != previous_nonce && state.health == ReplicaHealth::Intact {
-                info!(
-                    path,
-                    "lock table may be stale: another release has run since it was written"
-                );
+                info!(path, "lock table may be stale: it does not record the previous start");
                 state.health = ReplicaHealth::Stale;
             }
             return Ok((file, state));
@@ -96,11 +95,13 @@ pub fn open(
         Ok(Err(LoadError::Foreign)) => {
             warn!(path, "lock table discarded: it belongs to another node");
         }
+        Err(error) if error.kind() == io::ErrorKind::NotFound && is_voter => {
+            warn!(path, "lock table is missing");
+        }
+        // A node writes this file before it can become a voter, so a first start that was cut short
+        // ends up here. It must not make a new cluster begin with a quarantine.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            info!(
-                path,
-                "lock table not found, which is normal on the first start after an upgrade"
-            );
+            info!(path, "lock table not found; creating it");
             let state = StoredTable { health: ReplicaHealth::Lost, ..StoredTable::default() };
             return Ok((file, state));
         }

@@ -13,17 +13,13 @@ struct Node {
 }
 
 fn options(nonce: u64, previous_nonce: Option<u64>) -> TableOptions {
-    TableOptions { node: "a".parse().unwrap(), nonce, previous_nonce }
+    TableOptions { node: "a".parse().unwrap(), nonce, previous_nonce, is_voter: true }
 }
 
 fn grant(token: u64) -> Change {
     let (node, ttl) = ("b".parse().unwrap(), Ttl::Fixed { ms: 9_000 });
     let grant = Grant { node, attempt: 77, token, ttl, bound_ms: 9_000, is_short: false };
     Change::Grant { lock: format!("lock-{}", token % 1_000).parse().unwrap(), grant }
-}
-
-fn lost_table() -> StoredTable {
-    StoredTable { health: ReplicaHealth::Lost, ..StoredTable::default() }
 }
 
 impl Node {
@@ -89,7 +85,7 @@ fn snapshot_replaces_the_table() {
 }
 
 #[test]
-fn table_is_stale_after_another_version_ran() {
+fn table_is_stale_after_an_unrecorded_start() {
     let mut node = Node::new();
     node.append([grant(1)]);
     let stale = StoredTable { health: ReplicaHealth::Stale, ..node.state.clone() };
@@ -103,14 +99,22 @@ fn table_is_stale_after_another_version_ran() {
 }
 
 #[test]
-fn missing_or_foreign_file_is_lost() {
+fn missing_or_foreign_file_counts_as_damaged() {
     let mut node = Node::new();
     node.append([grant(1)]);
     let other = TableOptions { node: "b".parse().unwrap(), ..options(2, Some(1)) };
     assert_eq!(open(node.dir.path(), other).unwrap().1, StoredTable::damaged());
     fs::remove_file(&node.file.path).unwrap();
-    assert_eq!(node.restart(2, Some(1)), &lost_table());
-    assert_eq!(node.restart(3, Some(2)), &lost_table());
+    assert_eq!(node.restart(2, Some(1)), &StoredTable::damaged());
+    assert_eq!(node.restart(3, Some(2)), &StoredTable::damaged());
+}
+
+#[test]
+fn missing_file_of_a_non_voter_implies_no_grants() {
+    let dir = tempfile::tempdir().unwrap();
+    let non_voter = TableOptions { is_voter: false, ..options(2, Some(1)) };
+    let (_, state) = open(dir.path(), non_voter).unwrap();
+    assert_eq!(state, StoredTable { health: ReplicaHealth::Lost, ..StoredTable::default() });
 }
 
 #[test]

@@ -42,6 +42,37 @@ fn table_is_repaired_unless_majority_is_damaged() {
 }
 
 #[test]
+fn missing_tables_cause_a_quarantine() {
+    let (mut cluster, _) = start_cluster();
+    tcp_client(&cluster, 2).acquire("x", json!({ "ttl_seconds": 600 }));
+    (0..3).for_each(|node| cluster.kill(node));
+    for node in 0..3 {
+        fs::remove_file(cluster.store(node).join("locks")).expect("remove the lock table");
+    }
+
+    cluster.start_all();
+    let [_, node, _] = wait_for_roles(&cluster);
+    wait_for("the problem", || has_problem(&cluster, node, "locks_quarantined").then_some(()));
+    expect_quarantine_and_end_it(&cluster, node);
+}
+
+#[test]
+fn interrupted_first_starts_cause_no_quarantine() {
+    let mut cluster = on_loopback(3, TIMING);
+    // Leave each data directory as a crash between the writes of `votes` and `locks` would.
+    for node in 0..3 {
+        cluster.start(node);
+        cluster.wait_until_up(node);
+        cluster.kill(node);
+        fs::remove_file(cluster.store(node).join("locks")).expect("remove the lock table");
+    }
+
+    cluster.start_all();
+    let [leader, ..] = wait_for_roles(&cluster);
+    assert!(get(&cluster, leader, "/locks")["quarantine_seconds"].is_null());
+}
+
+#[test]
 fn unwritable_table_stops_grants_but_not_elections() {
     let mut cluster = on_loopback(3, TIMING);
     // A directory in place of the table's temporary file makes every write fail.
