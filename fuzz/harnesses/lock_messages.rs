@@ -226,7 +226,7 @@ fn change(bytes: &mut Bytes<'_>, term: u64) -> Change {
         0 => Change::Flags(TableFlags {
             settling: bytes.bool(),
             quarantined: bytes.bool(),
-            long_grants: bytes.bool(),
+            has_granted: bytes.bool(),
         }),
         1 => {
             let grant = Grant {
@@ -235,7 +235,7 @@ fn change(bytes: &mut Bytes<'_>, term: u64) -> Change {
                 token,
                 ttl: ttl(bytes),
                 bound_ms: edge_u32(bytes),
-                is_short: bytes.bool(),
+                is_unanchored: bytes.bool(),
             };
             Change::Grant { lock, grant }
         }

@@ -164,7 +164,7 @@ fn status(node: &str) -> Status {
                 token: 5,
                 ttl: Ttl::Fixed { ms: 15_000 },
                 bound_ms: 15_000,
-                is_short: false,
+                is_unanchored: false,
             },
             ttl: Duration::from_secs(15),
             since: ago(9),

@@ -453,8 +453,14 @@ impl Cluster {
         let leader = state.leader.as_mut().expect("there should be a leader");
         let node = &mut state.nodes[usize::from(leader.node)];
         let (ttl, bound_ms) = (Ttl::Fixed { ms: 60_000 }, 60_000);
-        let grant =
-            Grant { node: id(0), attempt: 1, token: state.term, ttl, bound_ms, is_short: false };
+        let grant = Grant {
+            node: id(0),
+            attempt: 1,
+            token: state.term,
+            ttl,
+            bound_ms,
+            is_unanchored: false,
+        };
         let lock = lock(state.grants_appended);
         leader.pending.push((node.replica.append(state.term, Change::Grant { lock, grant }), lock));
         state.grants_appended += 1;
@@ -502,7 +508,7 @@ impl System for Cluster {
         if self.is_in_use {
             disk.version = TableVersion { term: 1, index: 1 };
             disk.table
-                .apply(&Change::Flags(TableFlags { long_grants: true, ..TableFlags::default() }));
+                .apply(&Change::Flags(TableFlags { has_granted: true, ..TableFlags::default() }));
         }
         let replica = Replica::new(disk.clone());
         let node =

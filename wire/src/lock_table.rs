@@ -32,13 +32,12 @@ pub struct TableVersion {
 /// Flags that apply to the whole table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct TableFlags {
-    /// A previous leader ran version 0.2.0, which does not record its grants, and some of them may
-    /// still be valid.
+    /// A leader has found too few intact tables to rule out unrecorded grants.
     pub settling: bool,
     /// Recorded grants may have been lost.
     pub quarantined: bool,
-    /// The cluster has issued a grant that lasts longer than version 0.2.0 allows.
-    pub long_grants: bool,
+    /// The cluster has issued a grant, so the loss of too many tables requires a quarantine.
+    pub has_granted: bool,
 }
 
 /// The current holder of a lock.
@@ -53,9 +52,9 @@ pub struct Grant {
     /// The holder's deadline is at most this long after some instant at which the granting leader
     /// held its lease. This is about the TTL, but less once the holder has been silent for a while.
     pub bound_ms: u32,
-    /// Whether the TTL is capped at the limit of version 0.2.0, so that a leader of that version
-    /// can take over safely.
-    pub is_short: bool,
+    /// Whether a new leader must count the whole bound from its election. No leader sets this, but
+    /// a table that was stored beside a 0.2.0 voter may have it.
+    pub is_unanchored: bool,
 }
 
 /// Identifies the history of a job.
@@ -183,8 +182,8 @@ bincode::impl_borrow_decode!(Batch<Change>);
 pub enum ReplicaHealth {
     #[default]
     Intact,
-    /// The replica has everything that it acknowledged, but a 0.2.0 leader may have issued grants
-    /// since.
+    /// The replica has everything that it acknowledged, but its file does not record the node's
+    /// previous start.
     Stale,
     /// The replica's file was missing or damaged, so it may lack changes that it acknowledged.
     Lost,

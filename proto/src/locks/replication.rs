@@ -329,7 +329,7 @@ impl Replication {
         let may_be_unrecorded = intact_count < majority;
         // A stale table has everything that its voter acknowledged, so it causes no quarantine.
         let may_be_lost =
-            current_flags.long_grants && intact_count + count(ReplicaHealth::Stale) < majority;
+            current_flags.has_granted && intact_count + count(ReplicaHealth::Stale) < majority;
 
         let wait = if may_be_lost { WAIT_TO_AVOID_QUARANTINE } else { WAIT_TO_AVOID_SETTLING };
         if may_be_unrecorded && responded_count < quorum.voters.len() && now < majority_at + wait {

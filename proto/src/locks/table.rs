@@ -138,7 +138,7 @@ impl Table {
             Change::Grant { lock, grant } => {
                 if self.grants.len() < MAX_LOCKS || self.grants.contains_key(&lock) {
                     Arc::make_mut(&mut self.grants).insert(lock, Arc::new(grant));
-                    self.flags.long_grants = true;
+                    self.flags.has_granted = true;
                 }
             }
             Change::Release { lock } => {

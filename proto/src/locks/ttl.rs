@@ -148,7 +148,7 @@ fn round_trip_allowance_ms(cx: LeaderContext) -> u32 {
 pub fn takeover_time(held: &LockStatus, lease: Duration) -> Duration {
     // A silent holder's bound has been lowered.
     let bound = from_millis(held.grant.bound_ms).max(held.ttl);
-    if is_anchored(millis(bound)) && !held.grant.is_short {
+    if is_anchored(millis(bound)) && !held.grant.is_unanchored {
         bound.max(lease)
     } else {
         bound + lease

@@ -371,7 +371,14 @@ mod tests {
         let ttl = Ttl::Fixed { ms: 60_000 };
         LockStatus {
             lock: "web".parse().unwrap(),
-            grant: Grant { node, attempt: 1, token: 1, ttl, bound_ms: 60_000, is_short: false },
+            grant: Grant {
+                node,
+                attempt: 1,
+                token: 1,
+                ttl,
+                bound_ms: 60_000,
+                is_unanchored: false,
+            },
             ttl: SECOND * 60,
             since: NOW,
             renewed_at: NOW,
@@ -427,7 +434,7 @@ mod tests {
                 token: 1,
                 ttl: Ttl::Fixed { ms: 60_000 },
                 bound_ms: 60_000,
-                is_short: false,
+                is_unanchored: false,
             },
             ttl: Duration::from_secs(60),
             since: NOW,

@@ -18,7 +18,7 @@ fn options(nonce: u64, previous_nonce: Option<u64>) -> TableOptions {
 
 fn grant(token: u64) -> Change {
     let (node, ttl) = ("b".parse().unwrap(), Ttl::Fixed { ms: 9_000 });
-    let grant = Grant { node, attempt: 77, token, ttl, bound_ms: 9_000, is_short: false };
+    let grant = Grant { node, attempt: 77, token, ttl, bound_ms: 9_000, is_unanchored: false };
     Change::Grant { lock: format!("lock-{}", token % 1_000).parse().unwrap(), grant }
 }
 
@@ -232,7 +232,7 @@ fn format_1_is_frozen() {
     let mut node = Node::new();
     node.state.health = ReplicaHealth::Rescued;
     node.append([
-        Change::Flags(TableFlags { settling: true, quarantined: false, long_grants: true }),
+        Change::Flags(TableFlags { settling: true, quarantined: false, has_granted: true }),
         grant(1),
         Change::Release { lock },
         Change::ForgetJob { job: JobKey { lock, user } },

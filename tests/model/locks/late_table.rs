@@ -18,7 +18,7 @@ const NONCE: u64 = 1;
 pub fn missed_changes(recovered: &Table, late: &Table) -> Option<MissedChanges> {
     let replica = |term, table: &Table| {
         let (version, mut table) = (TableVersion { term, index: 1 }, table.clone());
-        table.apply(&Change::Flags(TableFlags { long_grants: true, ..table.flags() }));
+        table.apply(&Change::Flags(TableFlags { has_granted: true, ..table.flags() }));
         Replica::new(StoredTable { version, table, ..StoredTable::default() })
     };
     let (mut own, mut late) = (replica(1, recovered), replica(2, late));

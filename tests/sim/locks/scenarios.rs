@@ -187,7 +187,7 @@ fn full_table_is_transferred_despite_loss() {
         let mut stored = StoredTable { cluster: voters.cluster, version, ..StoredTable::default() };
         for token in 1..MAX_LOCKS as u64 {
             let (node, ttl, bound_ms) = (world.hosts[HOLDER].id, fixed_ttl(600 * SECOND), 600_000);
-            let grant = Grant { node, attempt: token, token, ttl, bound_ms, is_short: false };
+            let grant = Grant { node, attempt: token, token, ttl, bound_ms, is_unanchored: false };
             let lock = format!("lock-{token}").parse().unwrap();
             stored.table.apply(&Change::Grant { lock, grant });
         }

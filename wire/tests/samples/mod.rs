@@ -295,7 +295,8 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
         duration_ms: Some(90_000),
     };
     let ttl = Ttl::Auto { grace_ms: 2_000 };
-    let grant = Grant { node: id("cpu2"), attempt, token, ttl, bound_ms: 15_000, is_short: false };
+    let grant =
+        Grant { node: id("cpu2"), attempt, token, ttl, bound_ms: 15_000, is_unanchored: false };
     let job = JobKey::new(lock, &invocation);
     let version = TableVersion { term, index: 300 };
     let position = Position { version, snapshot: Some((TableVersion { term, index: 400 }, 64)) };
@@ -310,7 +311,7 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
     let entries =
         [Change::Release { lock }, Change::ForgetJob { job }].map(|change| Entry { term, change });
     let changes = [
-        Change::Flags(TableFlags { settling: true, quarantined: false, long_grants: true }),
+        Change::Flags(TableFlags { settling: true, quarantined: false, has_granted: true }),
         Change::Grant { lock, grant },
         Change::Run { lock, run },
         Change::LastSuccess { job, at_ms: 1_765_000_000_000 },

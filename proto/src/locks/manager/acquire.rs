@@ -186,7 +186,7 @@ impl LockManager {
             token,
             ttl,
             bound_ms,
-            is_short: false,
+            is_unanchored: false,
         };
 
         let index = replica.append(cx.term, Change::Grant { lock: request.lock, grant });

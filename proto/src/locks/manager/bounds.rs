@@ -76,7 +76,7 @@ impl LockManager {
         let Some(grant) = replica.table().grant(lock) else { return };
         let Some(lease) = self.leases.get_mut(&lock) else { return };
 
-        let needed = Grant { ttl, bound_ms: duration.bound_ms, is_short: false, ..grant };
+        let needed = Grant { ttl, bound_ms: duration.bound_ms, is_unanchored: false, ..grant };
         let adjustment = Adjustment { lock, recorded: grant, needed };
         if needed.bound_ms >= grant.bound_ms {
             lease.oversized_since = None;
@@ -231,5 +231,5 @@ fn is_for_job(table: &Table, request: &Request) -> bool {
 /// while there was no leader needs the time to report that, or it would run again.
 fn needs_full_bound(table: &Table, lock: LockName, grant: &Grant) -> bool {
     let TableFlags { settling, quarantined, .. } = table.flags();
-    settling || quarantined || grant.is_short || table.run_in_progress(lock).is_some()
+    settling || quarantined || grant.is_unanchored || table.run_in_progress(lock).is_some()
 }

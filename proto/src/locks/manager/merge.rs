@@ -51,7 +51,7 @@ impl LockManager {
             // The missed change may have raised the TTL.
             Some((own, _)) if own.token == grant.token => {
                 grant.bound_ms = grant.bound_ms.max(own.bound_ms);
-                grant.is_short &= own.is_short;
+                grant.is_unanchored &= own.is_unanchored;
             }
             // The late table may itself be outdated, and must not displace a live holder.
             Some(_) if !is_authoritative => return true,

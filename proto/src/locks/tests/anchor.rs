@@ -58,7 +58,7 @@ fn doubtful_grants_and_running_jobs_keep_their_full_bound() {
         },
         |leader| {
             let grant = leader.replica.table().grant(leader.lock).unwrap();
-            let grant = ringrift_wire::Grant { is_short: true, ..grant };
+            let grant = ringrift_wire::Grant { is_unanchored: true, ..grant };
             leader.replica.append(1, Change::Grant { lock: leader.lock, grant });
         },
         |leader| {

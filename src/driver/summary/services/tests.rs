@@ -269,7 +269,7 @@ fn held(record: &ServiceStatus, now: Instant) -> LockStatus {
     let (node, ttl) = (record.holder.unwrap(), Ttl::Fixed { ms: 4_000 });
     LockStatus {
         lock: record.lock,
-        grant: Grant { node, attempt: 1, token: 1, ttl, bound_ms: 4_000, is_short: true },
+        grant: Grant { node, attempt: 1, token: 1, ttl, bound_ms: 4_000, is_unanchored: true },
         ttl: SECOND * 4,
         since: NOW,
         renewed_at: now,
