@@ -1,4 +1,4 @@
-//! Lets a short TTL run on through an election (rules 13 to 15 of [`crate::locks`]).
+//! Lets a short TTL run on through an election (rules 11 to 13 of [`crate::locks`]).
 //!
 //! A leader's [anchor](crate::election::safety::Core::anchor) is the time at which it sent the
 //! latest request that a majority acknowledged. If a grant's bound is short, no deadline lies
@@ -23,7 +23,7 @@ pub(super) const fn is_anchored(bound_ms: u32) -> bool {
     bound_ms <= MAX_ANCHORED_MS
 }
 
-/// Returns the latest deadline that a recorded bound covers (rule 13: anchored deadlines).
+/// Returns the latest deadline that a recorded bound covers (rule 11: anchored deadlines).
 pub(super) fn latest_deadline(cx: LeaderContext, bound_ms: u32) -> Instant {
     (if is_anchored(bound_ms) { cx.anchor } else { cx.now }) + from_millis(bound_ms)
 }
@@ -42,7 +42,7 @@ impl PromiseReports {
         self.0.insert(voter, now - under_drift(age, drift_ppm));
     }
 
-    /// Returns a time that no earlier leader's anchor exceeds, if a majority has reported (rule 14:
+    /// Returns a time that no earlier leader's anchor exceeds, if a majority has reported (rule 12:
     /// promise ages).
     #[must_use]
     pub fn last_anchor(&self, voters: &VoterSet) -> Option<Instant> {

@@ -100,7 +100,7 @@ impl Leader {
         push_bounded(&mut self.inbox, MAX_PENDING, (now, from, request));
     }
 
-    /// Handles a voter's report of how long ago it last promised an earlier leadership (rule 14:
+    /// Handles a voter's report of how long ago it last promised an earlier leadership (rule 12:
     /// promise ages).
     pub(super) fn on_promise_age(
         &mut self,

@@ -57,7 +57,7 @@
 //!
 //! # Incomplete tables
 //!
-//! 11. A leader that has read fewer than a majority of intact tables cannot rule out unrecorded
+//! 10. A leader that has read fewer than a majority of intact tables cannot rule out unrecorded
 //!     grants. It grants nothing during a grace period after the failover, called the *settling
 //!     period* ([`SETTLING`]). Meanwhile it adopts holders that renew in its own term, because they
 //!     still held their lock when its leadership began.
@@ -66,13 +66,13 @@
 //!
 //! A new leader counts a bound from its election, unless it can prove that an earlier start is safe.
 //!
-//! 13. If a bound is short, no deadline lies further than that bound beyond the leader's *anchor*:
+//! 11. If a bound is short, no deadline lies further than that bound beyond the leader's *anchor*:
 //!     the time at which it sent the latest request that a majority acknowledged.
-//! 14. Each voter tells a new leader how long ago it last made a promise to an earlier leadership,
+//! 12. Each voter tells a new leader how long ago it last made a promise to an earlier leadership,
 //!     provided that it has not restarted since. If a majority reports, short bounds count from the
 //!     latest of its promises. This does not apply to a running job, or during a settling period or
 //!     a quarantine.
-//! 15. A bound is lowered only as far as it still covers every deadline when counted from the
+//! 13. A bound is lowered only as far as it still covers every deadline when counted from the
 //!     anchor. While a lock has a waiter, a silent holder's long bound is lowered every few seconds.
 //!
 //! `tests/model` checks these rules, and shows what breaks without each of them.

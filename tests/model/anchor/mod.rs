@@ -1,5 +1,5 @@
 //! A bounded model of a lock's TTL across elections, over the production safety core and lock
-//! manager (rules 13 to 15 of [`ringrift_proto::locks`]).
+//! manager (rules 11 to 13 of [`ringrift_proto::locks`]).
 //!
 //! The invariant is that no leader is due to expire the grant before its holder's deadline, in true
 //! time. Leases change in length, voters restart and are replaced, and clocks drift. Replication

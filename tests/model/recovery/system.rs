@@ -245,7 +245,7 @@ impl State {
         }
     }
 
-    /// Returns whether the leader adopts this client when it renews (rule 11). The settling period
+    /// Returns whether the leader adopts this client when it renews (rule 10). The settling period
     /// is taken to be the first tick of a quarantine.
     fn adopts(&self, token: usize) -> bool {
         self.leadership.quarantine_left == LONG

@@ -122,7 +122,7 @@ impl LockManager {
 
         debug_assert!(
             !replica.table().flags().quarantined && !replica.table().flags().settling,
-            "rules 4 and 11: nothing is granted while a holder may be unknown"
+            "rules 4 and 10: nothing is granted while a holder may be unknown"
         );
         self.grant(cx, replica, request, token, ttl);
         self.events.push_back(LockEvent::Acquired { lock, holder: request.from.node, token });

@@ -1,7 +1,7 @@
 //! Raises and lowers the *bound* of a grant: how long the next leader must wait for its holder.
 //!
 //! Renewals are not written to the table, so the recorded bound must cover every deadline that a
-//! holder is given (rules 7 and 13 to 15: bounds and anchors). Apart from the merge of a late
+//! holder is given (rules 7 and 11 to 13: bounds and anchors). Apart from the merge of a late
 //! table, it changes in three ways:
 //!
 //! - It is raised as soon as a request of the holder needs more: see [`raise`].
@@ -90,7 +90,7 @@ impl LockManager {
     }
 
     /// Records what is left of the time of silent holders whose locks have a waiter, so that the
-    /// next leader does not start over (rule 15: lowering bounds).
+    /// next leader does not start over (rule 13: lowering bounds).
     pub(super) fn lower_silent_bounds(&mut self, cx: LeaderContext, replica: &mut Replica) {
         // A holder that returns could not raise its bound again.
         if cx.is_stalled {
@@ -108,7 +108,7 @@ impl LockManager {
     }
 
     /// Counts the anchored bounds of inherited grants from `last_anchor`, which no earlier leader's
-    /// anchor exceeds (rule 14: promise ages). Call this before the first request or tick.
+    /// anchor exceeds (rule 12: promise ages). Call this before the first request or tick.
     pub fn backdate(&mut self, last_anchor: Instant, table: &Table) {
         for (lock, grant) in table.grants() {
             if anchor::is_anchored(grant.bound_ms)
@@ -151,7 +151,7 @@ fn raise(
     lease.raises.push(Raise { index, previous_ms: recorded.bound_ms });
 }
 
-/// Lowers the bound for a renewal of `length`, once that is safe and worth a write (rule 15:
+/// Lowers the bound for a renewal of `length`, once that is safe and worth a write (rule 13:
 /// lowering bounds). The previous bound covers every deadline too, so no response waits for the
 /// commit.
 fn lower(

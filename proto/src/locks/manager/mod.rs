@@ -137,7 +137,7 @@ impl LockManager {
     ) {
         // Ignore requests addressed to another leader. A delayed renewal does not prove that its
         // sender still held the lock when this leader was elected, so it must not be adopted (rule
-        // 11).
+        // 10).
         if !(self.first_term..=cx.term).contains(&request.term) {
             return;
         }

@@ -1,4 +1,4 @@
-//! Which promise ages a voter reports, and which a new leader accepts (rule 14 of `locks`).
+//! Which promise ages a voter reports, and which a new leader accepts (rule 12 of `locks`).
 
 use ringrift_wire::{Boot, ReplicaStatus, Voter};
 
