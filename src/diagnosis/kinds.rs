@@ -111,8 +111,7 @@ kinds! {
         "short outages have deposed the leader or interrupted a virtual IP three times in three days",
     TailscaleRelayed = "tailscale_relayed" Info: "Tailscale reaches a voter only through a relay",
     SummaryIncomplete = "summary_incomplete" Info:
-        "the leader is new or runs an earlier release, or cannot fetch a voter's faults, so some \
-         problems may be missing",
+        "the leader is new or cannot fetch a voter's faults, so some problems may be missing",
     Drained = "drained" Info: "a voter or this node is drained",
     Removed = "removed" Info:
         "an operator has replaced this node or removed it from the voters, but it is still running",

@@ -115,7 +115,7 @@ impl StoreLocation {
 pub struct OpenedStore {
     pub store: Store,
     pub boot: Boot,
-    /// The previous start under any release, or `None` if the store is new.
+    /// The previous start, or `None` if the store is new.
     pub previous_boot: Option<Boot>,
     /// The votes and promises of the previous process.
     pub restored: Restored,

@@ -21,7 +21,7 @@ pub const MAX_ADDRESSES: usize = 4;
 /// The maximum length of a [`Reason`], in bytes.
 const MAX_REASON: usize = 160;
 
-/// A request to acquire, renew or release the lock of a service. Requires revision 1.
+/// A request to acquire, renew or release the lock of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct ServiceRequest {
     pub candidate: Candidate,
@@ -44,7 +44,7 @@ pub struct Candidate {
     pub has_program: bool,
     pub marks: Marks,
     pub addresses: Addresses,
-    /// `None` unless the client, its node and the leader all support revision 4.
+    /// `None` if the client reports none.
     pub evidence: Option<Evidence>,
 }
 
@@ -78,7 +78,7 @@ pub enum Stage {
     Stopping,
 }
 
-/// The flags of a [`Candidate`] that require revision 3 if they are set.
+/// The flags of a [`Candidate`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Marks {
     /// The candidate asks for the default TTL of a virtual IP, although it may have none.
@@ -87,7 +87,7 @@ pub struct Marks {
     pub claim_failing: bool,
 }
 
-// The marks share the byte that earlier revisions decode as the boolean `has_program`.
+// The marks share one byte with `has_program`.
 const HAS_PROGRAM: u8 = 1;
 const SHORT_TTL: u8 = 1 << 1;
 const CLAIM_FAILING: u8 = 1 << 2;
@@ -174,10 +174,8 @@ enum Slot {
     Empty,
     Address(IpAddr),
     /// An address for which a waiter gets no reply on its link, or which the holder has removed.
-    /// Requires revision 2.
     Unreachable(IpAddr),
     /// An address that the holder cannot keep assigned, because its renewals arrive too late.
-    /// Requires revision 3.
     Lapsing(IpAddr),
 }
 

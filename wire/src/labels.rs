@@ -151,8 +151,7 @@ pub struct MemberLabels {
 impl Message {
     /// Returns a request for the [`MemberLabels`] of `member`.
     ///
-    /// It is encoded as a [`RelayedAck`] for a process that cannot exist. Releases up to 0.5.0
-    /// ignore that, whereas they would count a new kind of message as a malformed datagram.
+    /// It is encoded as a [`RelayedAck`] for a process that cannot exist.
     #[must_use]
     pub const fn label_request(member: NodeId) -> Self {
         Self::RelayedAck(RelayedAck { request_id: 0, target: member, boot: REQUEST_MARKER })

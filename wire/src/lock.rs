@@ -316,7 +316,7 @@ pub enum LockResult {
         since_ms: u64,
         left_ms: u32,
     },
-    /// For at most `for_ms`, the lock may have a holder that a 0.2.0 leader did not record.
+    /// For at most `for_ms`, the lock may have a holder that the table does not record.
     Unsettled {
         for_ms: u32,
     },

@@ -13,8 +13,7 @@ use crate::encoding::BAD_VOTERS;
 /// names.
 pub const MAX_VOTERS: usize = 9;
 
-/// Set in the encoded number of voters if a [`WorkStop`] follows them. Release 1.0.0 rejects such a
-/// number. It therefore never adopts a set whose stop it would ignore, and cannot be elected.
+/// Set in the encoded number of voters if a [`WorkStop`] follows them.
 const HAS_WORK_STOP: u8 = 0x80;
 
 /// Identifies a voter set. A newer set has a greater ID.

@@ -20,8 +20,7 @@
 //!    a short memory, only distance slows the heartbeats down.
 //! 7. If the voters have Tailscale addresses, a leader that has work or is configured to do so
 //!    always requests [`LeaseRange::max`], because Tailscale drops traffic for several seconds in
-//!    normal operation. Restarted voters already assume that bound, so this is safe in a cluster
-//!    with older releases.
+//!    normal operation. Restarted voters already assume that bound.
 //!
 //! `proto/tests/auto_lease.rs` simulates these rules over several months.
 

@@ -133,7 +133,7 @@ impl OwnRank {
 
     /// Returns the instability bucket of a voter that has warmed up, which is always even.
     ///
-    /// Probation is advertised as instability, so that nodes of every release rank it alike.
+    /// Probation is advertised as instability, so that the ranking needs no separate field.
     pub(super) fn instability(&self, now: Instant) -> u8 {
         let loss_penalty = match self.recent_losses(now) {
             0 => 0,

@@ -39,9 +39,9 @@ pub struct Requester {
     pub node: NodeId,
     /// `None` for the leader's own clients.
     pub address: Option<SocketAddr>,
-    /// Whether the node is known to retransmit queued requests. Releases before 0.4.0 do not.
+    /// Whether the node retransmits queued requests.
     pub retransmits: bool,
-    /// The user behind a request for a job. Releases before 0.4.0 do not send it.
+    /// The user behind a request for a job.
     pub caller: Option<Caller>,
     /// Set if the lock guards a service.
     pub candidate: Option<Candidate>,
@@ -77,8 +77,8 @@ pub struct Response {
     /// The ID of the request.
     pub id: u64,
     pub result: LockResult,
-    /// Whether the request had been queued. Its node then retransmits it rarely (0.3.0: never), so
-    /// the leader repeats the response in case it is lost.
+    /// Whether the request had been queued. Its node then retransmits it rarely, so the leader
+    /// repeats the response in case it is lost.
     pub was_queued: bool,
 }
 
@@ -130,8 +130,8 @@ pub struct LockStatus {
     pub renewed_at: Instant,
     /// When the grant expires unless it is renewed.
     pub expires: Instant,
-    /// Whether the job has finished although the lock is still held. Only 0.2.0 clients report a
-    /// result before they release the lock.
+    /// Whether the job has finished although the lock is still held, because its client has reported
+    /// the result in a renewal.
     pub job_finished: bool,
     /// Whether an operator has removed the holder's node.
     pub holder_removed: bool,
@@ -176,8 +176,7 @@ pub struct LockTableStatus {
     pub services: Vec<ServiceStatus>,
     /// The locks whose program keeps failing on every machine that runs it.
     pub crash_loops: Vec<LockName>,
-    /// No lock is granted before this, because a 0.2.0 leader may have left grants that are not
-    /// recorded.
+    /// No lock is granted before this, because the table may lack grants of an earlier leader.
     pub settling_until: Option<Instant>,
     /// No lock is granted before this, because recorded grants may have been lost.
     pub quarantined_until: Option<Instant>,

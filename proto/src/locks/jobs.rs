@@ -150,15 +150,15 @@ impl JobTracker {
                 return None;
             }
             (Some(run), _) if matches!(run.outcome, Outcome::Running | Outcome::Lost) => run,
-            // A 0.2.0 node reports the outcome in a final renewal. Its release can overtake that
+            // A client may report the outcome in a final renewal. Its release can overtake that
             // renewal, in which case the run was wrongly recorded as interrupted.
             (Some(run), _)
                 if (run.outcome, outcome) == (Outcome::Interrupted, Outcome::Finished) =>
             {
                 run
             }
-            // A 0.2.0 leader started the run, or its record was lost. Record it now, so that the
-            // waiters learn that it has finished.
+            // The record of the run was lost. Record it now, so that the waiters learn that it has
+            // finished.
             (None, Some(token)) if outcome == Outcome::Finished => {
                 let ago_ms = duration_ms.saturating_add(millis_u64(cx.now.since(request.sent_at)));
                 let due_ms = cx.unix_ms.saturating_sub(ago_ms);
@@ -431,8 +431,8 @@ pub(super) fn make_room(
 
 /// Chooses the job that gives way to a new name.
 ///
-/// That is normally one of the same user's. But 0.3.0 had no limit per user, so a user who is still
-/// above it gives way first. The caller must not decide that another user's window has ended, so
+/// That is normally one of the same user's. But a table that 0.3.0 stored may have a user above the
+/// limit, who gives way first. The caller must not decide that another user's window has ended, so
 /// the leader's clock, `unix_ms`, does.
 fn evictable(jobs: &Jobs, invocation: &Invocation, unix_ms: u64) -> Option<JobKey> {
     let mut counts: BTreeMap<UserName, usize> = BTreeMap::new();

@@ -15,8 +15,7 @@ use crate::time::Instant;
 /// mistake a delayed reply for a current one.
 const NO_TERM: u64 = 0;
 
-/// How long the rescue waits for a survivor without progress. Release 0.3.0 responds only to
-/// voters, and earlier releases have no table.
+/// How long the rescue waits for a survivor without progress.
 const SURVIVOR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fetches the newest table of the surviving voters into this node's replica.

@@ -514,7 +514,7 @@ fn report_without_a_run_records_nothing() {
     leader.call("a", 2, done(token));
     assert_eq!(leader.history(), [""; 0]);
 
-    // A 0.2.0 leader may have started the run, but not with a token of a later term.
+    // The run's record may have been lost, but not if its token is of a later term.
     leader.replica.append(2, Change::Flags(TableFlags { settling: true, ..Default::default() }));
     leader.call("a", 3, done(1 << 52));
     leader.call("a", 3, renew(1 << 52));

@@ -7,7 +7,7 @@
 //!
 //! 1. A node starts fetching when it has labels of its own or receives a request. One node with
 //!    labels thus activates all the others, and a cluster without labels sends nothing.
-//! 2. Labels are sent only in response to a request, so they never reach an earlier release.
+//! 2. Labels are sent only in response to a request.
 //! 3. The first request goes to the member itself. Retries also go to a relay, which responds from
 //!    its own records, because the member may be down or have no direct path to this node.
 //! 4. A restarted member keeps its previous labels until the new ones arrive. It loses them if it is

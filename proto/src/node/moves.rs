@@ -4,7 +4,7 @@
 //! therefore keeps the old address until every voter reaches the new one:
 //!
 //! 1. Once per probe interval, the moving voter asks the others to ping it at the new address. The
-//!    request is a ping-req whose target is its sender, which is harmless to releases before 0.8.0.
+//!    request is a ping-req whose target is its sender.
 //! 2. A voter that gets an ack from there, and would count a vote from there, sends the leader an
 //!    update with that address.
 //! 3. The leader changes the set once it has a recent report from every other voter.

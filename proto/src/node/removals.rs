@@ -6,7 +6,6 @@
 //! never affect a current voter, so safety does not depend on them.
 //!
 //! A [lost voter](super::lost_voters) has a second register, under a key that belongs to no name.
-//! Releases before 1.3.0 store and forward it like any other, and never look it up.
 
 use ringrift_wire::{MAX_REMOVALS, NodeId, Removal, RemovalState};
 

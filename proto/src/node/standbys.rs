@@ -123,9 +123,6 @@ impl Standbys {
     }
 
     /// Records whether a probed node is drained or removed (rule 7).
-    ///
-    /// Non-voters of 0.3.0 and earlier send no notice. They decline each invitation instead, and
-    /// the other standbys get their turn during [`INVITE_RETRY_DELAY`].
     pub(super) fn on_ack(&mut self, from: NodeId, notice: Option<&VoterNotice>) {
         if notice.is_some_and(|notice| notice.priority.eligibility == Eligibility::Drained) {
             self.retired.insert(from);

@@ -123,7 +123,7 @@ impl Host {
         (latest.answer_age < max_age).then_some(latest.answer)
     }
 
-    /// Returns whether the host runs an earlier release, or has no list for this node.
+    /// Returns whether the host only echoes probes, because it has no list for this node.
     fn is_unknown(&self) -> bool {
         self.answer(RECENT).is_none() && self.paths.iter().any(Path::only_echoes)
     }

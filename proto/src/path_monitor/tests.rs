@@ -51,8 +51,8 @@ struct Mesh {
     monitors: Vec<PathMonitor>,
     voters: Vec<NodeId>,
     links: [[Link; 2]; HOSTS],
-    /// A host that runs an earlier release.
-    legacy: Option<usize>,
+    /// A host that echoes probes instead of answering them.
+    echoing: Option<usize>,
     has_key: bool,
     loss_percent: u64,
     /// Whether every probe also draws a forged echo, and a replay of the path's last answer.
@@ -71,7 +71,7 @@ impl Mesh {
             monitors: (0..HOSTS).map(|host| PathMonitor::new(id(host), lists.clone())).collect(),
             voters: (0..HOSTS).map(id).collect(),
             links: [[Link::Up; 2]; HOSTS],
-            legacy: None,
+            echoing: None,
             has_key: true,
             loss_percent: seed % 3 * 2,
             has_forger: seed % 2 == 1,
@@ -170,7 +170,7 @@ impl Mesh {
         self.monitors[peer].on_datagram(source);
         let reply = match self.monitors[peer].answer(source) {
             // An answer's tag covers the name of the prober.
-            Some((prober, answer)) if prober == id(from) && self.legacy != Some(peer) => {
+            Some((prober, answer)) if prober == id(from) && self.echoing != Some(peer) => {
                 Reply::Answer(Answer { is_authentic: self.has_key, ..answer })
             }
             _ => Reply::Echo,
@@ -352,12 +352,12 @@ fn copies_stop_when_the_source_becomes_unknown() {
 }
 
 #[test]
-fn earlier_release_has_no_second_path_and_no_problem() {
+fn echoing_host_has_no_second_path_and_no_problem() {
     let mut mesh = Mesh::new(0);
-    mesh.legacy = Some(1);
+    mesh.echoing = Some(1);
     mesh.run(3);
     mesh.run_checking(30, |mesh| assert!(!mesh.has_second_path(1) && mesh.down().is_empty()));
-    mesh.legacy = None;
+    mesh.echoing = None;
     mesh.run(1);
     mesh.assert_healthy();
 }

@@ -274,7 +274,7 @@ fn summarize_table(now: Instant, status: &Status, table: &LockTableStatus) -> Ta
 }
 
 fn is_silent(now: Instant, status: &Status, held: &LockStatus) -> bool {
-    // A job that a 0.2.0 client has finished keeps its lock without needing it.
+    // A job whose result was reported in a renewal keeps its lock without needing it.
     is_holder_silent(now, status, held) && !held.job_finished
 }
 

@@ -1,7 +1,4 @@
 //! Follows another node's summary or faults with long polls on one connection.
-//!
-//! A node that runs 0.4.0 answers every request at once and in full. The minimum interval between
-//! requests then makes this ordinary polling.
 
 use core::time::Duration;
 use hyper::StatusCode;

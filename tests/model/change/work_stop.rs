@@ -66,7 +66,6 @@ fn mutation_stop_is_reported_before_it_is_stored() {
     assert_violation("a stop that is reported early", model(Some(Mutation::StopReportedEarly)), 6);
 }
 
-/// This is what release 1.0.0 would do if it could decode the set.
 #[test]
 fn mutation_follower_drops_the_stop() {
     let model = |mutation| leader_is_lost(stop_is_stored(3, mutation)).with_candidates(&[1]);

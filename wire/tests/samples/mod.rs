@@ -259,7 +259,7 @@ pub(crate) fn samples() -> Vec<(&'static str, Envelope)> {
         .into_iter()
         .chain(lock_messages())
         .chain([("bulletin", bulletin())])
-        .chain(lock_revisions())
+        .chain(more_lock_messages())
         .chain(label_messages(boot))
         .chain([("heartbeat_work_stop", heartbeat_with_work_stop())])
         .map(|(name, message)| (name, Envelope { sender, boot, message }))
@@ -373,8 +373,8 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
     ]
 }
 
-/// The messages that revisions 1 and 2 of the lock protocol have added.
-fn lock_revisions() -> [(&'static str, Message); 17] {
+/// The lock messages of jobs, services, operators and promise ages.
+fn more_lock_messages() -> [(&'static str, Message); 17] {
     let (term, request_id, by) = (1_766_000_003, 0x1122_3344_5566_7788, id("cpu2"));
     let (lock, user) = ("nightly".parse().expect("valid name"), UserName::from_uid(5_001));
     let request = |op| LockRequest { term, id: request_id, age_ms: 250, lock, attempt: 9, op };

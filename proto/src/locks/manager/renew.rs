@@ -69,7 +69,7 @@ impl LockManager {
     }
 
     /// Returns whether the sender of a renewal may be adopted as the holder, although the table
-    /// lacks its grant. Release 0.2.0 did not replicate its grants (rule 10: settling period).
+    /// lacks its grant (rule 10: settling period).
     fn may_adopt(&self, table: &Table, lock: LockName, token: u64) -> bool {
         if !table.flags().settling {
             return false;

@@ -90,7 +90,7 @@ impl Clock {
 }
 
 impl WorkTracker {
-    /// Records the work that a voter has reported to this leader. An earlier release reports `None`.
+    /// Records the work that a voter has reported to this leader.
     pub fn record_report(&mut self, voter: NodeId, setup: Option<WorkSetup>) {
         match setup {
             Some(setup) => self.voters.insert(voter.to_string(), setup),
