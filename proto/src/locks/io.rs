@@ -39,7 +39,8 @@ pub struct Requester {
     pub node: NodeId,
     /// `None` for the leader's own clients.
     pub address: Option<SocketAddr>,
-    /// Whether the node retransmits queued requests.
+    /// Whether the requester retransmits queued requests, as a node does. Otherwise they stay queued
+    /// until their deadline, which lets the models skip ahead in time.
     pub retransmits: bool,
     /// The user behind a request for a job.
     pub caller: Option<Caller>,
