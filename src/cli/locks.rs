@@ -4,8 +4,8 @@ use clap::{Args, Subcommand};
 use core::fmt::{self, Write as _};
 use core::time::Duration;
 use ringrift_client::api::{
-    ErrorCode, ErrorResponse, ExtendedLockInfo, ExtendedLocksResponse, LockRequest, LockResponse,
-    LocksRequest, MemberState, OperatorResponse, ServiceInfo,
+    ErrorCode, ErrorResponse, LockInfo, LockRequest, LockResponse, LocksRequest, LocksResponse,
+    MemberState, OperatorResponse, ServiceInfo,
 };
 use ringrift_proto::locks::STALE_AFTER;
 use ringrift_proto::node::Refused;
@@ -123,10 +123,10 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
     let mut stuck = None;
     while start.elapsed() < timeout {
         let (_, table) = node
-            .read_as_admin::<ExtendedLocksResponse>("/locks")
+            .read_as_admin::<LocksResponse>("/locks")
             .map_err(|failure| failure.outcome_unknown("locks"))?;
-        if let Some(held) = table.locks.iter().find(|held| held.base.lock == lock.as_str()) {
-            if held.base.holder == to.as_str() {
+        if let Some(held) = table.locks.iter().find(|held| held.lock == lock.as_str()) {
+            if held.holder == to.as_str() {
                 if let Some(note) = service.and_then(|service| failback_note(&service, to)) {
                     eprintln!("{}", wrap(&note, 0));
                 }
@@ -155,7 +155,7 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
                     (Some(note), _) => format!("Waiting for {lock} to expire. {note}"),
                     (None, Some(stuck)) => stuck_note(stuck),
                     (None, None) => {
-                        format!("Waiting for {} to stop and release {lock}.", held.base.holder)
+                        format!("Waiting for {} to stop and release {lock}.", held.holder)
                     }
                 };
                 eprintln!("{}", wrap(&notice, 0));
@@ -163,7 +163,7 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
 
             // The holder's grace period may be as long as the TTL, so extend the timeout, but only
             // while the target is still waiting for the lock.
-            let is_waiting = held.base.waiting.iter().any(|waiter| waiter == to.as_str());
+            let is_waiting = held.waiting.iter().any(|waiter| waiter == to.as_str());
             if is_waiting && let Some(ttl) = held.ttl_seconds {
                 let ttl = Duration::try_from_secs_f64(ttl).unwrap_or_default();
                 timeout = timeout.max(MOVE_TIMEOUT + ttl.min(start.elapsed()));
@@ -200,7 +200,7 @@ fn find_service(lock: LockName, node: &TargetArgs) -> Option<ServiceInfo> {
     table.services.into_iter().find(|service| service.lock == lock.as_str())
 }
 
-fn read_table(node: &TargetArgs) -> Result<ExtendedLocksResponse, Failure> {
+fn read_table(node: &TargetArgs) -> Result<LocksResponse, Failure> {
     let (_, table) = node.find()?.read_as_admin("/locks")?;
     Ok(table)
 }
@@ -243,15 +243,15 @@ fn failback_note(service: &ServiceInfo, to: NodeId) -> Option<String> {
 
 fn break_lock(lock: LockName, confirmed: &[String], node: &TargetArgs) -> Result<String, Failure> {
     let table = read_table(node)?;
-    let Some(held) = table.locks.iter().find(|held| held.base.lock == lock.as_str()) else {
+    let Some(held) = table.locks.iter().find(|held| held.lock == lock.as_str()) else {
         return Err(Failure::refused(format!(
             "{}; nothing has changed",
             Refused::NotHeld { lock }
         )));
     };
 
-    let holder = &held.base.holder;
-    let token = held.base.token;
+    let holder = &held.holder;
+    let token = held.token;
     // The leader decides, but do not ask for a confirmation that it is certain to refuse.
     if !is_holder_gone(held)
         && let Ok(by) = holder.parse()
@@ -286,8 +286,7 @@ fn break_grant(lock: LockName, token: u64, node: &TargetArgs) -> Result<(), Fail
 
     // If the leader's first reply is lost, the retransmission finds the lock broken already.
     let Ok(table) = table_before else { return Err(refusal.outcome_unknown("locks")) };
-    let was_held =
-        table.locks.iter().any(|held| held.base.lock == lock.as_str() && held.base.token == token);
+    let was_held = table.locks.iter().any(|held| held.lock == lock.as_str() && held.token == token);
     if was_held { Ok(()) } else { Err(refusal) }
 }
 
@@ -322,7 +321,7 @@ pub fn run(args: &LocksArgs) -> Result<String, Failure> {
     }
 
     let node = args.show.node.target().find()?;
-    let (json, table) = node.read_or_else::<ExtendedLocksResponse>("/locks", |_, body| {
+    let (json, table) = node.read_or_else::<LocksResponse>("/locks", |_, body| {
         let refusal: ErrorResponse = parse(body).unwrap_or_default();
         Failure::unavailable(format!("the lock table is unavailable: {}", refusal.error))
     })?;
@@ -361,38 +360,33 @@ fn fetch_services_summary(node: &NodeUrl) -> Option<ServicesSummary> {
 }
 
 /// Writes a table of holders and waiters.
-pub(super) fn render(
-    out: &mut String,
-    locks: &[ExtendedLockInfo],
-    painter: Painter,
-) -> fmt::Result {
+pub(super) fn render(out: &mut String, locks: &[LockInfo], painter: Painter) -> fmt::Result {
     let header = ["LOCK", "HOLDER", "SINCE", "TOKEN", "TTL", "WAITING"];
     table(out, &with_header(header, locks.iter().map(row)), painter, |_, _| None)
 }
 
-fn row(info: &ExtendedLockInfo) -> [String; 6] {
-    let held = &info.base;
+fn row(held: &LockInfo) -> [String; 6] {
     let held_for = if held.done { "finished".to_owned() } else { seconds(held.since_seconds) };
     [
         held.lock.clone(),
         held.holder.clone(),
         held_for,
         held.token.to_string(),
-        or_dash(info.ttl_seconds.map(seconds)),
+        or_dash(held.ttl_seconds.map(seconds)),
         held.waiting.join(", "),
     ]
 }
 
-fn is_holder_reachable(held: &ExtendedLockInfo) -> bool {
+fn is_holder_reachable(held: &LockInfo) -> bool {
     matches!(held.holder_state(), Some(MemberState::Alive | MemberState::Suspect))
 }
 
-fn is_holder_gone(held: &ExtendedLockInfo) -> bool {
+fn is_holder_gone(held: &LockInfo) -> bool {
     held.holder_removed || !is_holder_reachable(held)
 }
 
 /// Describes the holder's machine, its last renewal and the time until its lock expires.
-fn describe_holder(held: &ExtendedLockInfo) -> String {
+fn describe_holder(held: &LockInfo) -> String {
     let state = held.holder_state.as_deref().unwrap_or(MemberState::Unknown.as_str());
     let machine = match MemberState::from_name(state) {
         _ if held.holder_removed => "was removed from the cluster".to_owned(),
@@ -403,22 +397,22 @@ fn describe_holder(held: &ExtendedLockInfo) -> String {
     format!(
         "{} is held by {}, which {machine}. The leader has seen no renewal for {}, and the lock \
          expires in {}.",
-        held.base.lock,
-        held.base.holder,
+        held.lock,
+        held.holder,
         or_dash(held.renewed_seconds.map(seconds)),
-        seconds(held.base.seconds_left),
+        seconds(held.seconds_left),
     )
 }
 
 /// Returns a note with a remedy if the holder has stopped renewing, or its machine is unreachable.
-fn stale_note(held: &ExtendedLockInfo) -> Option<String> {
+fn stale_note(held: &LockInfo) -> Option<String> {
     if is_holder_reachable(held) && held.renewed_seconds? < STALE_AFTER.as_secs_f64() {
         return None;
     }
 
-    let holder = &held.base.holder;
+    let holder = &held.holder;
     let remedy = if is_holder_gone(held) {
-        let command = admin_command(&format!("locks break {}", held.base.lock));
+        let command = admin_command(&format!("locks break {}", held.lock));
         format!("If {holder} is off for good, run {command}.")
     } else {
         format!("Check the holder's process on {holder}.")
@@ -426,7 +420,7 @@ fn stale_note(held: &ExtendedLockInfo) -> Option<String> {
     Some(format!("{} {remedy}", describe_holder(held)))
 }
 
-pub(super) fn quarantine_note(table: &ExtendedLocksResponse) -> Option<String> {
+pub(super) fn quarantine_note(table: &LocksResponse) -> Option<String> {
     let remaining = seconds(table.quarantine_seconds?);
     let cause = table
         .quarantine_cause
@@ -440,7 +434,7 @@ pub(super) fn quarantine_note(table: &ExtendedLocksResponse) -> Option<String> {
 }
 
 /// Returns a note on what keeps the leader from granting locks, if anything does.
-fn note(table: &ExtendedLocksResponse) -> Option<String> {
+fn note(table: &LocksResponse) -> Option<String> {
     if let Some(note) = quarantine_note(table) {
         return Some(note);
     }

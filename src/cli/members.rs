@@ -2,7 +2,7 @@
 
 use clap::Args;
 use core::fmt::{self, Write as _};
-use ringrift_client::api::{ElectionStatusResponse, ExtendedMembersResponse, MemberInfo};
+use ringrift_client::api::{ElectionStatusResponse, MemberInfo, MembersResponse};
 use std::collections::BTreeMap;
 
 use super::target::{ShowArgs, TargetArgs};
@@ -11,7 +11,6 @@ use crate::node_client::NodeUrl;
 use crate::node_client::members::list::MemberList;
 use crate::node_client::members::watch;
 use crate::state::member_filter::{LabelSelector, MemberFilter, StateSelector};
-use crate::state::member_version::MemberVersion;
 use crate::terminal::text::{millis, or_dash, seconds, wrap};
 use crate::terminal::{Painter, Style, table, table_lines, with_header};
 use ringrift_proto::node::status::NORMAL_LOSS;
@@ -94,13 +93,13 @@ pub fn run(args: &MembersArgs) -> Result<String, Failure> {
         print_warnings(&list.warnings(&filter));
         return Ok(list.filtered(&filter).into_json());
     }
-    let (json, mut members) = node.read::<ExtendedMembersResponse>("/members")?;
+    let (json, mut members) = node.read::<MembersResponse>("/members")?;
     if args.show.json {
         return Ok(json);
     }
 
     print_warnings(&filter.warnings(members.members.iter()));
-    members.members.retain(|member| filter.matches(&member.base.state, &member.labels));
+    members.members.retain(|member| filter.matches(&member.state, &member.labels));
     let election = election_status(&node);
 
     let mut out = String::new();
@@ -130,15 +129,15 @@ fn versions(node: &NodeUrl, filter: &MemberFilter, show: &ShowArgs) -> Result<St
     let election = election_status(node);
     let mut rows = Vec::new();
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for (member, MemberVersion { version, version_error }) in list.versions() {
-        let version = version.unwrap_or_else(|| "unknown".to_owned());
+    for member in list.members() {
+        let version = member.version.clone().flatten().unwrap_or_else(|| "unknown".to_owned());
         *counts.entry(version.clone()).or_default() += 1;
         rows.push([
             member.node_id.clone(),
             role(member, election.as_ref()).to_owned(),
             member.state.clone(),
             version,
-            version_error.unwrap_or_default(),
+            member.version_error.clone().unwrap_or_default(),
         ]);
     }
 
@@ -161,12 +160,12 @@ fn print_warnings(warnings: &[String]) {
 
 fn render(
     out: &mut String,
-    members: &ExtendedMembersResponse,
+    members: &MembersResponse,
     election: Option<&ElectionStatusResponse>,
     painter: Painter,
 ) -> fmt::Result {
     let header = ["NODE", "ROLE", "STATE", "RTT", "LOSS", "LAST SEEN", "ADDRESS", "NOTE"];
-    let rows = members.members.iter().map(|member| member_row(&member.base, election));
+    let rows = members.members.iter().map(|member| member_row(member, election));
     member_table(out, header, rows, painter)
 }
 
@@ -216,16 +215,12 @@ fn member_row(member: &MemberInfo, election: Option<&ElectionStatusResponse>) ->
 }
 
 /// Writes the labels of the members that have any. They would not fit in the main table.
-fn label_table(
-    out: &mut String,
-    members: &ExtendedMembersResponse,
-    painter: Painter,
-) -> fmt::Result {
+fn label_table(out: &mut String, members: &MembersResponse, painter: Painter) -> fmt::Result {
     let rows: Vec<[String; 2]> = members
         .members
         .iter()
         .filter(|member| !member.labels.is_empty())
-        .map(|member| [member.base.node_id.clone(), format_labels(&member.labels)])
+        .map(|member| [member.node_id.clone(), format_labels(&member.labels)])
         .collect();
 
     if rows.is_empty() {
@@ -279,11 +274,7 @@ fn note(member: &MemberInfo, election: Option<&ElectionStatusResponse>) -> Strin
 }
 
 /// Writes the reachability matrix, with a row for each reporting voter and a column for each peer.
-fn reachability(
-    out: &mut String,
-    members: &ExtendedMembersResponse,
-    painter: Painter,
-) -> fmt::Result {
+fn reachability(out: &mut String, members: &MembersResponse, painter: Painter) -> fmt::Result {
     let rows = &members.voter_reachability;
     // Include voters that have not reported.
     let mut names: Vec<&String> =

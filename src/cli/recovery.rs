@@ -2,7 +2,7 @@
 //! machines that do not respond are powered off.
 
 use clap::Args;
-use ringrift_client::api::{ExtendedVotersResponse, VotersResponse};
+use ringrift_client::api::VotersResponse;
 
 use super::confirm::confirm_off;
 use crate::exit::Failure;
@@ -73,7 +73,7 @@ impl RescueArgs {
         let mut lost = self.lost.clone();
         let mut words = self.lost.clone();
         if self.lost_workers {
-            let (_, voters) = node.read_as_admin::<ExtendedVotersResponse>("/voters")?;
+            let (_, voters) = node.read_as_admin::<VotersResponse>("/voters")?;
             let workers = voters.lost_workers;
             eprintln!("Unresponsive workers ({}): {}", workers.len(), workers.join(" "));
             lost.extend(workers);

@@ -8,7 +8,7 @@ use core::fmt;
 use core::fmt::Write as _;
 use core::time::Duration;
 use ringrift_client::api::{
-    ElectionStatusResponse, ExtendedLocksResponse, LeaseMode, Problem, ProblemCode, Severity,
+    ElectionStatusResponse, LeaseMode, LocksResponse, Problem, ProblemCode, Severity,
     StatusResponse, VoterInfo, VotersResponse,
 };
 use serde::Deserialize;
@@ -245,7 +245,7 @@ fn render_services(out: &mut String, summary: &ServicesSummary, painter: Painter
 
 /// Returns the lock table, which only the leader has. Falls back to the locks in `status` if the
 /// table cannot be fetched.
-fn lock_table(node: &NodeUrl, status: &StatusResponse) -> ExtendedLocksResponse {
+fn lock_table(node: &NodeUrl, status: &StatusResponse) -> LocksResponse {
     let has_leader = status.leader_id.is_some() && status.leader_lost.is_none();
     let is_unreachable = has_problem(status, ProblemCode::SummaryMissing);
     let is_needed = has_leader && !is_unreachable && !(status.is_leader && status.locks.is_empty());
@@ -253,9 +253,7 @@ fn lock_table(node: &NodeUrl, status: &StatusResponse) -> ExtendedLocksResponse 
         return table;
     }
 
-    let mut table = ExtendedLocksResponse::default();
-    table.locks = status.locks.iter().cloned().map(Into::into).collect();
-    table
+    LocksResponse { locks: status.locks.clone(), ..LocksResponse::default() }
 }
 
 fn render(

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use core::time::Duration;
-use ringrift_client::api::{ErrorCode, OperatorResponse};
+use ringrift_client::api::{ErrorCode, OperatorResponse, RefusalResponse};
 use ringrift_proto::time::format_duration;
 use serde::Serialize;
 use std::time::Instant;
@@ -13,7 +13,7 @@ use crate::node_client::admin;
 use crate::node_client::target::Target;
 use crate::node_client::work::{Progress, wait_for_run, wait_for_summary};
 use crate::state::summary::duration;
-use crate::state::work_run::{RetryableRefusal, RunRequest, StopRequest};
+use crate::state::work_run::{RunRequest, StopRequest};
 
 /// How long a command waits for an election, beyond the time that a refusal names.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -141,9 +141,9 @@ fn start_run(
 }
 
 /// Returns for how long a command is repeated after this refusal.
-fn retry_timeout(refusal: &RetryableRefusal) -> Duration {
-    let names_leader = matches!(refusal.base.address, Some(Some(_)));
-    match (refusal.base.error_code(), refusal.retry_for_seconds) {
+fn retry_timeout(refusal: &RefusalResponse) -> Duration {
+    let names_leader = matches!(refusal.address, Some(Some(_)));
+    match (refusal.error_code(), refusal.retry_for_seconds) {
         // The command may have been executed.
         (Some(ErrorCode::Timeout), _) => Duration::ZERO,
         (_, Some(seconds)) => duration(seconds) + ELECTION_TIMEOUT,
@@ -163,14 +163,14 @@ fn post<B: Serialize>(
 ) -> Result<(String, OperatorResponse), Failure> {
     let started_at = Instant::now();
     let mut has_explained = false;
-    let should_retry = |refusal: &RetryableRefusal| {
+    let should_retry = |refusal: &RefusalResponse| {
         let waited = started_at.elapsed();
         if waited >= retry_timeout(refusal).min(timeout.unwrap_or(Duration::MAX)) {
             return false;
         }
         if waited >= REDIRECT_TIMEOUT && !has_explained {
             has_explained = true;
-            eprintln!("waiting: {}", refusal.base.error);
+            eprintln!("waiting: {}", refusal.error);
         }
         true
     };

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use hyper::StatusCode;
 use nix::sys::signal::{SigSet, Signal, raise};
-use ringrift_client::api::{ErrorCode, ExtendedLockResponse, JobOutcome};
+use ringrift_client::api::{ErrorCode, JobOutcome, LockResponse};
 use ringrift_client::session::{Config, RequestError};
 use ringrift_proto::time::format_duration;
 use ringrift_wire::UserName;
@@ -77,7 +77,7 @@ pub(super) fn not_acquired(config: &Config, reason: &str, has_command: bool) -> 
     Failure::refused(format!("cannot acquire {}: {}{consequence}", config.name, sanitize(reason)))
 }
 
-pub(super) fn skipped(config: &Config, response: &ExtendedLockResponse) -> Result<Exit, Failure> {
+pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, Failure> {
     let name = &config.name;
     let within = config.job.map_or(Duration::ZERO, |job| job.within);
     let caveat = if within > WIDE_WINDOW {
@@ -90,7 +90,7 @@ pub(super) fn skipped(config: &Config, response: &ExtendedLockResponse) -> Resul
         String::new()
     };
 
-    if response.base.error_code() == Some(ErrorCode::TooOld) {
+    if response.error_code() == Some(ErrorCode::TooOld) {
         return Err(Failure::refused(format!(
             "skipped job {name}: this invocation is older than its recorded history, so it may or \
              may not have run; check this machine's clock, or use --force to run it now{caveat}"

@@ -136,9 +136,7 @@ async fn run_command(
             }
             exit_for_ending(config, ending, received.contains(Signal::SIGINT)).map(Some)
         }
-        Ok(Acquired::Skipped(response))
-            if response.base.error_code() == Some(ErrorCode::Superseded) =>
-        {
+        Ok(Acquired::Skipped(response)) if response.error_code() == Some(ErrorCode::Superseded) => {
             session.cancel().await;
             Err(Failure::refused(format!(
                 "skipped job {}: a later invocation of the same command superseded this one while \

@@ -65,8 +65,6 @@ mod shared;
 pub use feed::{Feed, feed};
 pub use routes::locks::candidate as candidate_from_report;
 pub use routes::routes;
-#[cfg(test)]
-pub(crate) use routes::{election, status};
 pub use server::limits::{Limits, MAX_CONNECTIONS, MAX_UNIX_CONNECTIONS};
 pub use server::socket::Listeners;
 pub use server::{Handle, spawn};

@@ -13,7 +13,6 @@ use super::{HttpError, failure, parse, raw_json, request};
 use crate::config::token::NO_EXPLANATION;
 use crate::config::token::{self, Token};
 use crate::exit::{Exit, Failure};
-use crate::state::work_run::RetryableRefusal;
 use crate::terminal::text::shell_quoted;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,7 +36,7 @@ pub fn post_with_retries<T: DeserializeOwned, B: Serialize>(
     target: Target<'_>,
     path: &str,
     body: impl Fn() -> B,
-    mut should_retry: impl FnMut(&RetryableRefusal) -> bool,
+    mut should_retry: impl FnMut(&RefusalResponse) -> bool,
 ) -> Result<(String, T), Failure> {
     let token = token::find_for_client()?;
 
@@ -53,9 +52,9 @@ pub fn post_with_retries<T: DeserializeOwned, B: Serialize>(
             return Ok((raw_json(&response_body), parse(&response_body).map_err(invalid)?));
         }
 
-        let refusal: RetryableRefusal = parse(&response_body).map_err(invalid)?;
+        let refusal: RefusalResponse = parse(&response_body).map_err(invalid)?;
         if !should_retry(&refusal) {
-            return Err(explain_refusal(&addr, status, &refusal, token.is_some()));
+            return Err(refused(&addr, status, &refusal, token.is_some()));
         }
         std::thread::sleep(RETRY_INTERVAL);
     }
@@ -96,18 +95,8 @@ pub fn refused(
     refusal: &RefusalResponse,
     had_token: bool,
 ) -> Failure {
-    let refusal = RetryableRefusal { base: refusal.clone(), retry_for_seconds: None };
-    explain_refusal(addr, status, &refusal, had_token)
-}
-
-fn explain_refusal(
-    addr: &str,
-    status: StatusCode,
-    refusal: &RetryableRefusal,
-    had_token: bool,
-) -> Failure {
-    let RefusalResponse { error, error_code, address, leader_id, .. } = &refusal.base;
-    let code = refusal.base.error_code();
+    let RefusalResponse { error, error_code, address, leader_id, .. } = refusal;
+    let code = refusal.error_code();
     let message = match (status, address) {
         (StatusCode::UNAUTHORIZED, _) if error != NO_EXPLANATION => {
             format!("{addr} refused the request: {error}")
@@ -148,7 +137,7 @@ fn explain_refusal(
         _ => format!("{error_code}: {error}"),
     };
 
-    let exit = if may_have_changed(&refusal.base) { Exit::Unavailable } else { Exit::Refused };
+    let exit = if may_have_changed(refusal) { Exit::Unavailable } else { Exit::Refused };
     Failure { error_code: code, ..Failure::new(exit, message) }
 }
 

@@ -2,7 +2,7 @@
 
 use core::str::FromStr;
 use percent_encoding::percent_decode_str;
-use ringrift_client::api::ExtendedMemberInfo;
+use ringrift_client::api::MemberInfo;
 use ringrift_proto::membership::Health;
 use ringrift_wire::Labels;
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ impl MemberFilter {
     /// Returns a warning for each selector that looks mistyped and matches none of `members`.
     pub(crate) fn warnings<'a>(
         &self,
-        members: impl Iterator<Item = &'a ExtendedMemberInfo> + Clone,
+        members: impl Iterator<Item = &'a MemberInfo> + Clone,
     ) -> Vec<String> {
         let mut warnings = Vec::new();
         for selector in &self.labels {

@@ -2,7 +2,6 @@
 //!
 //! These types are the bodies of `/work`, and are exchanged between releases.
 
-use ringrift_client::api::RefusalResponse;
 use serde::{Deserialize, Serialize};
 use std::time::UNIX_EPOCH;
 
@@ -25,16 +24,6 @@ pub struct StopRequest {
 pub struct RunRequest {
     /// For how long the client has been repeating the command. A stop during that time overrules it.
     pub waited_seconds: f64,
-}
-
-/// A refusal that waiting may cure.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct RetryableRefusal {
-    #[serde(flatten)]
-    pub base: RefusalResponse,
-    /// How long the cause may last. The command was not executed, and may be repeated at any time.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub retry_for_seconds: Option<f64>,
 }
 
 /// The body of `GET /work`.

@@ -2,7 +2,7 @@
 
 use core::ops::Range;
 use core::time::Duration;
-use ringrift_client::api::ExtendedLocksResponse;
+use ringrift_client::api::LocksResponse;
 use ringrift_proto::rng::Rng;
 use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
@@ -84,7 +84,7 @@ pub fn run(fault: Fault, history: History, window: Duration) -> [Outcome; 3] {
 
 /// Returns the longer TTL of the two locks in seconds.
 fn longest_ttl(pair: &Pair, leader: usize) -> f64 {
-    let table: ExtendedLocksResponse = wait_for("the list of locks", || {
+    let table: LocksResponse = wait_for("the list of locks", || {
         serde_json::from_str(&pair.lab.get(leader, "/locks")?.body).ok()
     });
     table.locks.iter().filter_map(|lock| lock.ttl_seconds).fold(0.0, f64::max)

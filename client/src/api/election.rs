@@ -6,6 +6,7 @@ use super::{ByName, Ineligibility, Vote};
 
 /// The response to `GET /election/status`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ElectionStatusResponse {
     /// The responding node.
     pub node_id: String,
@@ -62,6 +63,7 @@ impl ElectionStatusResponse {
 
 /// The leader's lease.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LeaseInfo {
     /// The leader.
     pub holder: Option<String>,
@@ -74,6 +76,7 @@ pub struct LeaseInfo {
 
 /// A voter's side of the lease: its promise not to vote for another node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PromiseInfo {
     /// The node that the promise was made to.
     pub to: Option<String>,
@@ -83,6 +86,7 @@ pub struct PromiseInfo {
 
 /// A voter's rank and the criteria that determine it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct RankedVoter {
     /// The node's name.
     pub node_id: String,
@@ -118,6 +122,7 @@ impl RankedVoter {
 ///
 /// Also available as [`VoterResponseInfo`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct VoterWord {
     /// A machine-readable code, such as `acknowledged` or `refused_vote`.
     pub what: String,
@@ -135,6 +140,7 @@ pub type VoterResponseInfo = VoterWord;
 
 /// A pending preemption.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PreemptionInfo {
     /// The higher-priority voter.
     pub candidate: String,
@@ -146,6 +152,7 @@ pub struct PreemptionInfo {
 
 /// Human-readable explanations of the election state. Each is `None` if it does not apply.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Reasons {
     /// Why there is no leader.
     pub no_leader: Option<String>,
@@ -157,6 +164,7 @@ pub struct Reasons {
 
 /// An election, as observed by this node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ElectionRecord {
     /// The term of the election.
     pub term: u64,
@@ -188,6 +196,7 @@ impl ElectionRecord {
 
 /// The end of a leadership.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ElectionEnd {
     /// A machine-readable code for the cause.
     pub cause: String,

@@ -7,7 +7,7 @@ use super::JobOutcome;
 /// The response to `GET /jobs` and `GET /jobs/NAME`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct JobsResponse {
     /// The responding leader.
     pub leader_id: String,
@@ -20,7 +20,7 @@ pub struct JobsResponse {
 /// The body of `POST /jobs`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct JobsRequest {
     /// The job whose history is to be removed.
     pub forget: Option<String>,
@@ -32,7 +32,7 @@ pub struct JobsRequest {
 /// The history of one job. Each user has a separate history for a name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct JobInfo {
     /// The name of the job, which is also the name of its lock.
     pub job: String,
@@ -48,7 +48,7 @@ pub struct JobInfo {
 /// One run of a job. Times are by the wall clock of the machine that ran it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct JobRun {
     /// The node that ran the job.
     pub node: String,
@@ -65,8 +65,8 @@ pub struct JobRun {
     /// `running`, `finished`, `interrupted`, `not_started`, or `lost` if its lock expired without a
     /// report.
     pub outcome: String,
-    /// The command's exit status, or 128 plus the signal that killed it. Clients of 0.2.0 report
-    /// none.
+    /// The command's exit status, or 128 plus the signal that killed it. `None` if the client has
+    /// reported none.
     pub exit_status: Option<u8>,
 }
 

@@ -7,12 +7,13 @@ use super::{ErrorCode, LockState, MemberState};
 /// The body of `POST /locks/NAME`. An empty request acquires the lock if it is free.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LockRequest {
     /// A random ID below 2^53 that identifies one acquisition, from its first request to its
     /// release. The node generates one if it is omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub attempt: Option<u64>,
-    /// How long to wait for the lock before responding; at most 10.
+    /// How long to wait for the lock before responding; at most 10, or 60 with `timeout_seconds`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wait_seconds: Option<f64>,
     /// How long this attempt has already been waiting.
@@ -44,115 +45,6 @@ pub struct LockRequest {
     /// Releases the lock. All work under this attempt must have stopped.
     #[serde(skip_serializing_if = "is_false")]
     pub ended: bool,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-const fn is_false(flag: &bool) -> bool {
-    !*flag
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-const fn is_zero(rank: &u8) -> bool {
-    *rank == 0
-}
-
-/// The response to `POST /locks/NAME`, with status 200, or 409 if another attempt holds the lock.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct LockResponse {
-    /// The name of the lock.
-    pub lock: String,
-    /// The result:
-    ///
-    /// - `yours`: this attempt holds the lock.
-    /// - `held`: another attempt holds it.
-    /// - `unsettled`: a new leader is waiting for existing holders to renew.
-    /// - `done`: the job has already run.
-    /// - `free`: this attempt does not hold the lock.
-    /// - `new_leader`: repeat the request with the returned `term`.
-    pub state: String,
-    /// The attempt ID.
-    pub attempt: u64,
-    /// The term of the leader that grants locks.
-    pub term: u64,
-    /// The holder's fencing token, which is higher than that of every earlier holder.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub token: Option<u64>,
-    /// With `yours`: how long the grant is valid unless renewed, counted from when the request was
-    /// sent. With `unsettled`: the longest that this state can last.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub seconds_left: Option<f64>,
-    /// With `yours`: the holder should stop its work and release the lock, so that another node can
-    /// have it.
-    #[serde(skip_serializing_if = "is_false")]
-    pub yields: bool,
-    /// The node of the attempt that holds the lock instead.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub holder: Option<String>,
-    /// How long that attempt has held the lock.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub since_seconds: Option<f64>,
-    /// With status 409: a machine-readable code.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error_code: Option<String>,
-    /// With status 409: a human-readable message.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-}
-
-impl LockResponse {
-    /// Returns the result, or `None` if the response has none or this release does not know it.
-    #[must_use]
-    pub fn state(&self) -> Option<LockState> {
-        LockState::from_name(&self.state)
-    }
-
-    /// Returns the error code, if it is one that [`ErrorCode`] lists.
-    #[must_use]
-    pub fn error_code(&self) -> Option<ErrorCode> {
-        ErrorCode::from_name(self.error_code.as_deref()?)
-    }
-}
-
-/// The response to `GET /locks`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct LocksResponse {
-    /// The leader, which grants the locks.
-    pub leader_id: String,
-    /// The leader's term.
-    pub term: u64,
-    /// The locks that are held, sorted by name.
-    pub locks: Vec<LockInfo>,
-}
-
-/// A lock that is held.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct LockInfo {
-    /// The name of the lock.
-    pub lock: String,
-    /// The holder's node.
-    pub holder: String,
-    /// The fencing token.
-    pub token: u64,
-    /// How long the holder has been working.
-    pub since_seconds: f64,
-    /// The time until the lock expires, unless it is renewed.
-    pub seconds_left: f64,
-    /// Whether the job has finished, and the lock is only kept so that other invocations skip it.
-    pub done: bool,
-    /// The nodes that are waiting for the lock, in the order in which they will be served.
-    pub waiting: Vec<String>,
-}
-
-/// The body of `POST /locks/NAME`: a [`LockRequest`] with the fields added after 0.2.0, which a
-/// 0.2.0 node ignores.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct ExtendedLockRequest {
-    /// The fields that every release understands.
-    #[serde(flatten)]
-    pub base: LockRequest,
     /// How long the lock outlives its last renewal, from 2 to 3600. By default the leader chooses
     /// one that covers a failover and the grace period, normally 15.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -195,17 +87,6 @@ pub struct ExtendedLockRequest {
     /// whenever the health changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<super::ServiceReport>,
-}
-
-/// The body of `POST /locks/NAME`: an [`ExtendedLockRequest`] with the fields added after 0.6.0,
-/// which earlier nodes ignore.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct LockRequestBody {
-    /// The fields that 0.6.0 understands.
-    #[serde(flatten)]
-    pub request: ExtendedLockRequest,
     /// This attempt's last grant arrived too late to be used. A `yours` response then has `yields`
     /// set if another client is waiting. It has no effect on jobs.
     #[serde(skip_serializing_if = "is_false")]
@@ -215,61 +96,157 @@ pub struct LockRequestBody {
     pub evidence: Option<super::Evidence>,
 }
 
-/// The response to `POST /locks/NAME`: a [`LockResponse`] with the fields added after 0.2.0.
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_false(flag: &bool) -> bool {
+    !*flag
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_zero(rank: &u8) -> bool {
+    *rank == 0
+}
+
+/// The response to `POST /locks/NAME`, with status 200, or 409 if another attempt holds the lock.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
-pub struct ExtendedLockResponse {
-    /// The fields that every release sends.
-    #[serde(flatten)]
-    pub base: LockResponse,
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct LockResponse {
+    /// The name of the lock.
+    pub lock: String,
+    /// The result:
+    ///
+    /// - `yours`: this attempt holds the lock.
+    /// - `held`: another attempt holds it.
+    /// - `unsettled`: a new leader is waiting for existing holders to renew.
+    /// - `done`: the job has already run.
+    /// - `free`: this attempt does not hold the lock.
+    /// - `new_leader`: repeat the request with the returned `term`.
+    pub state: String,
+    /// The attempt ID.
+    pub attempt: u64,
+    /// The term of the leader that grants locks.
+    pub term: u64,
+    /// The holder's fencing token, which is higher than that of every earlier holder.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<u64>,
+    /// With `yours`: how long the grant is valid unless renewed, counted from when the request was
+    /// sent. With `unsettled`: the longest that this state can last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seconds_left: Option<f64>,
+    /// With `yours`: the holder should stop its work and release the lock, so that another node can
+    /// have it.
+    #[serde(skip_serializing_if = "is_false")]
+    pub yields: bool,
+    /// The node of the attempt that holds the lock instead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub holder: Option<String>,
+    /// How long that attempt has held the lock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since_seconds: Option<f64>,
+    /// With status 409: a machine-readable code.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_code: Option<String>,
+    /// With status 409: a human-readable message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
     /// With `yours`: the TTL in effect. `seconds_left` differs from it, because it includes the
-    /// time that the request waited and excludes an allowance for clock drift. Absent if the node
-    /// runs 0.2.0.
+    /// time that the request waited and excludes an allowance for clock drift.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<f64>,
     /// With `done`: the run that makes this one unnecessary. Its outcome is `finished` unless
-    /// `no_retry` applies. Absent if the node or the leader runs 0.2.0.
+    /// `no_retry` applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub run: Option<super::JobRun>,
     /// With `done`: this node has already requested the same run, which suggests that the window is
     /// too wide.
     #[serde(skip_serializing_if = "is_false")]
     pub repeated: bool,
-    /// The node has understood the `service` of the request. Releases before 0.4.0 ignore it.
+    /// The node has understood the `service` of the request.
     #[serde(skip_serializing_if = "is_false")]
     pub is_service: bool,
 }
 
-/// The response to `GET /locks`: a [`LocksResponse`] with the fields added after 0.2.0.
+impl LockResponse {
+    /// Returns the result, or `None` if the response has none or this release does not know it.
+    #[must_use]
+    pub fn state(&self) -> Option<LockState> {
+        LockState::from_name(&self.state)
+    }
+
+    /// Returns the error code, if it is one that [`ErrorCode`] lists.
+    #[must_use]
+    pub fn error_code(&self) -> Option<ErrorCode> {
+        ErrorCode::from_name(self.error_code.as_deref()?)
+    }
+}
+
+/// The response to `GET /locks`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ExtendedLocksResponse {
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct LocksResponse {
     /// The responding leader.
     pub leader_id: String,
     /// The leader's term.
     pub term: u64,
     /// The locks that are held, sorted by name.
-    pub locks: Vec<ExtendedLockInfo>,
-    /// The remaining time for which a new leader grants no locks, because its predecessor ran
-    /// version 0.2.0 and may have left grants that are not recorded. `locks` may be incomplete
-    /// meanwhile.
+    pub locks: Vec<LockInfo>,
+    /// The remaining time for which a new leader grants no locks, because it cannot rule out grants
+    /// that are not recorded. `locks` may be incomplete meanwhile.
     pub settling_seconds: Option<f64>,
     /// Like `settling_seconds`, but after `voters rescue`, or when too many copies of the table
     /// were lost. See [`LocksRequest`].
     pub quarantine_seconds: Option<f64>,
     /// Why locks are quarantined, as a human-readable clause.
     pub quarantine_cause: Option<String>,
-    /// The services, sorted by name, including those that have no holder. Empty if the node or the
-    /// leader runs 0.3.0 or earlier.
-    #[serde(default)]
+    /// The services, sorted by name, including those that have no holder.
     pub services: Vec<ServiceInfo>,
+}
+
+/// A lock that is held.
+///
+/// In `GET /status`, a node that runs 1.3.6 omits `ttl_seconds` and the fields after it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct LockInfo {
+    /// The name of the lock.
+    pub lock: String,
+    /// The holder's node.
+    pub holder: String,
+    /// The fencing token.
+    pub token: u64,
+    /// How long the holder has been working.
+    pub since_seconds: f64,
+    /// The time until the lock expires, unless it is renewed.
+    pub seconds_left: f64,
+    /// Whether the job has finished, and the lock is only kept so that other invocations skip it.
+    pub done: bool,
+    /// The nodes that are waiting for the lock, in the order in which they will be served.
+    pub waiting: Vec<String>,
+    /// How long the lock outlives its last renewal.
+    pub ttl_seconds: Option<f64>,
+    /// The time since the holder's last request, or since the leader's election if that is later.
+    pub renewed_seconds: Option<f64>,
+    /// The leader's view of the holder's node: `alive`, `suspect`, `unresponsive`, `dead`, `left`
+    /// or `unknown`.
+    pub holder_state: Option<String>,
+    /// Whether an operator has removed or replaced the holder's node.
+    #[serde(default)]
+    pub holder_removed: bool,
+}
+
+impl LockInfo {
+    /// Returns the state of the holder's node, or `None` if it is absent or this release does not
+    /// know it.
+    #[must_use]
+    pub fn holder_state(&self) -> Option<MemberState> {
+        MemberState::from_name(self.holder_state.as_deref()?)
+    }
 }
 
 /// A service: a lock whose clients have addresses, a health check or a preference.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ServiceInfo {
     /// The name of the lock.
     pub lock: String,
@@ -283,7 +260,7 @@ pub struct ServiceInfo {
     /// The healthy node that could take over if the holder's machine were lost.
     pub successor: Option<String>,
     /// How long the `successor` would take to get the lock and assign the addresses, in
-    /// milliseconds. `None` also if the leader runs 0.4.0.
+    /// milliseconds.
     pub failover_ms: Option<u64>,
     /// Why there is no `successor`, as a human-readable clause.
     pub no_failover_reason: Option<String>,
@@ -296,7 +273,7 @@ pub struct ServiceInfo {
 /// A client that holds a service or is waiting for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct CandidateInfo {
     /// The client's node.
     pub node: String,
@@ -317,46 +294,10 @@ pub struct CandidateInfo {
     pub unreachable: Vec<String>,
 }
 
-/// A lock that is held: a [`LockInfo`] with the fields added after 0.2.0.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ExtendedLockInfo {
-    /// The fields that every release sends.
-    #[serde(flatten)]
-    pub base: LockInfo,
-    /// How long the lock outlives its last renewal. `None` if a 0.2.0 voter limits it to the
-    /// leader's lease plus 3 s.
-    pub ttl_seconds: Option<f64>,
-    /// The time since the holder's last request, or since the leader's election if that is later.
-    /// `None` if the node or the leader runs 0.3.0 or earlier.
-    pub renewed_seconds: Option<f64>,
-    /// The leader's view of the holder's node: `alive`, `suspect`, `unresponsive`, `dead`, `left`
-    /// or `unknown`. `None` if the node or the leader runs 0.3.0 or earlier.
-    pub holder_state: Option<String>,
-    /// Whether an operator has removed or replaced the holder's node.
-    #[serde(default)]
-    pub holder_removed: bool,
-}
-
-impl ExtendedLockInfo {
-    /// Returns the state of the holder's node, or `None` if it is absent or this release does not
-    /// know it.
-    #[must_use]
-    pub fn holder_state(&self) -> Option<MemberState> {
-        MemberState::from_name(self.holder_state.as_deref()?)
-    }
-}
-
-impl From<LockInfo> for ExtendedLockInfo {
-    fn from(base: LockInfo) -> Self {
-        Self { base, ..Self::default() }
-    }
-}
-
 /// The body of `POST /locks`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LocksRequest {
     /// Grant locks again before the quarantine is over. Safe only if all earlier lock holders have
     /// stopped.

@@ -3,49 +3,25 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-use super::{ByName, MemberState};
+use super::{ByName, MemberState, present};
 
 /// The response to `GET /members`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct MembersResponse {
     /// The responding node.
     pub node_id: String,
     /// Lifeguard's local health score, where 0 is healthy.
     pub local_health: u32,
-    /// All members, starting with this node.
+    /// The members that match the request's filter, starting with this node if it does.
     pub members: Vec<MemberInfo>,
     /// The reachability of the other voters, from each voter that has reported it.
     pub voter_reachability: ByName<VoterReachability>,
 }
 
-/// The response to `GET /members`: a [`MembersResponse`] with the fields added after 0.5.0.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ExtendedMembersResponse {
-    /// The responding node.
-    pub node_id: String,
-    /// Lifeguard's local health score, where 0 is healthy.
-    pub local_health: u32,
-    /// The members that match the request's filter, starting with this node if it does.
-    pub members: Vec<ExtendedMemberInfo>,
-    /// The reachability of the other voters, from each voter that has reported it.
-    pub voter_reachability: ByName<VoterReachability>,
-}
-
-/// A [`MemberInfo`] with the fields added after 0.5.0.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ExtendedMemberInfo {
-    /// The fields that every release sends.
-    #[serde(flatten)]
-    pub base: MemberInfo,
-    /// The labels that the member has given itself. They are untrusted text.
-    #[serde(default)]
-    pub labels: BTreeMap<String, String>,
-}
-
 /// A cluster member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct MemberInfo {
     /// The node's name.
     pub node_id: String,
@@ -88,6 +64,15 @@ pub struct MemberInfo {
     pub conflict: Option<String>,
     /// A description of an address of this node that was rejected, and why.
     pub address_refused: Option<String>,
+    /// The labels that the member has given itself. They are untrusted text.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// Only with `?versions=true`: the release that the member runs, or null if it is unknown.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub version: Option<Option<String>>,
+    /// Why the version is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version_error: Option<String>,
 }
 
 impl MemberInfo {
@@ -100,6 +85,7 @@ impl MemberInfo {
 
 /// A suspicion that a member has failed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct SuspicionInfo {
     /// The node that raised the suspicion.
     pub by: String,
@@ -111,6 +97,7 @@ pub struct SuspicionInfo {
 
 /// One node's confirmation of a suspicion.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Accusation {
     /// The confirming node.
     pub by: String,
@@ -120,6 +107,7 @@ pub struct Accusation {
 
 /// The refutation of a suspicion.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct RefutationInfo {
     /// How the suspicion was refuted: `answered`, `incarnation` or `returned`.
     pub how: String,
@@ -131,6 +119,7 @@ pub struct RefutationInfo {
 
 /// The outcomes of this node's probes of a member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ProbeCounts {
     /// Probes acknowledged in time.
     pub answered: u64,
@@ -142,6 +131,7 @@ pub struct ProbeCounts {
 
 /// One voter's view of its links to the other voters.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct VoterReachability {
     /// The time since the voter sent this report.
     pub told_seconds_ago: f64,
@@ -151,6 +141,7 @@ pub struct VoterReachability {
 
 /// The quality of the link between two voters, as coarse upper bounds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LinkInfo {
     /// An exclusive upper bound on the round-trip time.
     pub rtt_ms_below: f64,

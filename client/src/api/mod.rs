@@ -5,18 +5,18 @@
 //! |---|---|
 //! | `GET /status` | [`StatusResponse`] |
 //! | `GET /election/status` | [`ElectionStatusResponse`] |
-//! | `GET /members` | [`ExtendedMembersResponse`], which extends [`MembersResponse`] |
+//! | `GET /members` | [`MembersResponse`] |
 //! | `GET /health`, `GET /ready`, `GET /leader` | [`HealthResponse`], [`ReadyResponse`], [`LeaderResponse`] |
 //! | `GET /sd` | a list of [`TargetGroup`] |
 //! | `GET /events` | [`StateEvent`] for the `state` and `reset` events; for the others, see `docs/reference/events.md` |
 //! | `POST /election/trigger` | [`TriggerRequest`], [`TriggerResponse`] |
 //! | `POST /election/transfer` | [`TransferTarget`], [`OperatorResponse`] |
 //! | `POST /election/step_down`, `drain`, `resume` | [`OperatorResponse`] |
-//! | `GET /voters` | [`ExtendedVotersResponse`] |
+//! | `GET /voters` | [`VotersResponse`] |
 //! | `POST /voters` | [`VoterChangeRequest`], [`OperatorResponse`] |
-//! | `GET /locks` | [`ExtendedLocksResponse`], which extends [`LocksResponse`] |
+//! | `GET /locks` | [`LocksResponse`] |
 //! | `POST /locks` | [`LocksRequest`], [`OperatorResponse`] |
-//! | `POST /locks/NAME` | [`ExtendedLockRequest`] and [`ExtendedLockResponse`], which extend [`LockRequest`] and [`LockResponse`] |
+//! | `POST /locks/NAME` | [`LockRequest`], [`LockResponse`] |
 //! | `GET /jobs`, `GET /jobs/NAME` | [`JobsResponse`] |
 //! | `POST /jobs` | [`JobsRequest`], [`OperatorResponse`] |
 //! | `POST /keys/reload` | [`GossipKeys`] |
@@ -30,9 +30,9 @@
 //!   from a newer node that has more of them. Methods such as [`MemberInfo::state`] and
 //!   [`Problem::severity`] return them as enums.
 //! - A value that the node does not know is `None` (`null` in JSON). It is never guessed.
-//! - Fields added in later releases are `#[serde(default)]`, so that a newer client can read
-//!   responses from an older node.
-//! - Types named `Old*` hold legacy fields that only clients of the Python orchestrator read.
+//! - Responses are `#[non_exhaustive]`, because a release may add fields. Such a field has a default, so
+//!   that a client can also read the responses of the previous release.
+//! - Types named `Old*` hold the fields that only clients of the Python orchestrator read.
 
 mod codes;
 mod election;
@@ -47,6 +47,7 @@ mod status;
 mod voters;
 
 use indexmap::IndexMap;
+use serde::{Deserialize as _, Deserializer};
 
 pub use codes::{
     ErrorCode, Ineligibility, JobOutcome, LeaseMode, LockState, MemberState, ProblemCode, Severity,
@@ -58,13 +59,11 @@ pub use election::{
 };
 pub use jobs::{JobInfo, JobRun, JobsRequest, JobsResponse};
 pub use locks::{
-    CandidateInfo, ExtendedLockInfo, ExtendedLockRequest, ExtendedLockResponse,
-    ExtendedLocksResponse, LockInfo, LockRequest, LockRequestBody, LockResponse, LocksRequest,
-    LocksResponse, ServiceInfo,
+    CandidateInfo, LockInfo, LockRequest, LockResponse, LocksRequest, LocksResponse, ServiceInfo,
 };
 pub use members::{
-    Accusation, ExtendedMemberInfo, ExtendedMembersResponse, LinkInfo, MemberInfo, MembersResponse,
-    ProbeCounts, RefutationInfo, SuspicionInfo, VoterReachability,
+    Accusation, LinkInfo, MemberInfo, MembersResponse, ProbeCounts, RefutationInfo, SuspicionInfo,
+    VoterReachability,
 };
 pub use old::{
     OldClusterStatus, OldGossipMetrics, OldHealthFields, OldNodeFields, OldPeer, OldStatusFields,
@@ -82,9 +81,12 @@ pub use status::{
     VoterReach, WorkInfo,
 };
 
-pub use voters::{
-    ExtendedVotersResponse, NextVoter, StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse,
-};
+pub use voters::{NextVoter, StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse};
 
 /// A JSON object keyed by node name, which preserves the order of the response.
 pub type ByName<T> = IndexMap<String, T>;
+
+/// Distinguishes a null field from an absent one.
+fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(field).map(Some)
+}

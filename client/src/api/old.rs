@@ -1,12 +1,13 @@
-//! Legacy fields that only clients of the Python `p2p_orchestrator` read.
+//! Fields that only clients of the Python `p2p_orchestrator` read.
 //!
 //! Those clients crash on missing or null fields, so unknown numbers are reported as 0.
 
 use serde::{Deserialize, Serialize};
 
-/// Legacy fields of `self` and of each entry of `peers` in `GET /status`.
+/// The orchestrator's fields of `self` and of each entry of `peers` in `GET /status`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct OldNodeFields {
     /// The CPU utilization of the responding node; 0 for peers.
     pub cpu_percent: f64,
@@ -34,9 +35,10 @@ pub struct OldNodeFields {
     pub alternate_ips: Vec<String>,
 }
 
-/// Legacy fields of `GET /status`.
+/// The orchestrator's fields of `GET /status`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct OldStatusFields {
     /// Always 0.
     pub local_selfplay_jobs: u64,
@@ -46,10 +48,11 @@ pub struct OldStatusFields {
     pub gossip_metrics: OldGossipMetrics,
 }
 
-/// Legacy gossip counters, which are always 0.
+/// The orchestrator's gossip counters, which are always 0.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(missing_docs, reason = "placeholders without a meaning")]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct OldGossipMetrics {
     pub message_sent: u64,
     pub message_received: u64,
@@ -62,9 +65,10 @@ pub struct OldGossipMetrics {
     pub messages_compressed: u64,
 }
 
-/// Legacy fields of `GET /health`.
+/// The orchestrator's fields of `GET /health`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct OldHealthFields {
     /// Always 0.
     pub gpu_percent: f64,
@@ -74,9 +78,10 @@ pub struct OldHealthFields {
     pub training_jobs: u64,
 }
 
-/// The response to `GET /api/cluster/status`: a subset of `GET /status` under legacy field names.
+/// The response to `GET /api/cluster/status`: a subset of `GET /status` under the orchestrator's field names.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "documented in `StatusResponse`")]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct OldClusterStatus {
     pub success: bool,
     pub node_id: String,
@@ -100,6 +105,7 @@ pub struct OldClusterStatus {
 /// A peer in [`OldClusterStatus`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "documented in `StatusResponse`")]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct OldPeer {
     pub node_id: String,
     pub host: String,

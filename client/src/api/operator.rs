@@ -1,8 +1,8 @@
 //! Operator requests, their responses, and error responses.
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
-use super::ErrorCode;
+use super::{ErrorCode, present};
 
 /// The optional body of `POST /election/trigger`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +20,7 @@ pub struct TransferTarget {
 
 /// The response to an accepted `POST /election/trigger`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct TriggerResponse {
     /// Always true.
     pub accepted: bool,
@@ -43,6 +44,7 @@ pub struct TriggerResponse {
 
 /// The response to an accepted `POST /election/step_down`, `transfer`, `drain` or `resume`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct OperatorResponse {
     /// Always true.
     pub accepted: bool,
@@ -70,6 +72,7 @@ pub struct OperatorResponse {
 ///
 /// An [`ErrorResponse`] also deserializes as this type.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct RefusalResponse {
     /// Always false.
     #[serde(default)]
@@ -93,6 +96,10 @@ pub struct RefusalResponse {
     /// How long to wait before retrying, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_seconds: Option<f64>,
+    /// How long the cause may last, if waiting may cure it. The command was not executed, and may be
+    /// repeated at any time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_for_seconds: Option<f64>,
 }
 
 impl RefusalResponse {
@@ -105,6 +112,7 @@ impl RefusalResponse {
 
 /// The response to an invalid or forbidden request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ErrorResponse {
     /// A human-readable message.
     pub error: String,
@@ -118,11 +126,6 @@ impl ErrorResponse {
     pub fn error_code(&self) -> Option<ErrorCode> {
         ErrorCode::from_name(&self.error_code)
     }
-}
-
-/// Distinguishes a null field from an absent one.
-fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<String>>, D::Error> {
-    Option::deserialize(field).map(Some)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use super::{ByName, OldHealthFields};
 
 /// The response to `GET /health`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct HealthResponse {
     /// Always `healthy`.
     pub status: String,
@@ -42,6 +43,7 @@ pub struct HealthResponse {
 
 /// The response to `GET /ready`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ReadyResponse {
     /// Whether a leader is known.
     pub ready: bool,
@@ -59,6 +61,7 @@ pub struct ReadyResponse {
 
 /// The response to `GET /leader`: status 200 from the leader, 503 from every other node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LeaderResponse {
     /// The leader.
     pub leader_id: Option<String>,
@@ -78,6 +81,7 @@ pub struct LeaderResponse {
 
 /// The payload of the `state` and `reset` events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct StateEvent {
     /// When this state was captured.
     pub at: String,
@@ -113,6 +117,7 @@ pub struct StateEvent {
 
 /// A group of Prometheus targets, in the format of `http_sd_configs`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct TargetGroup {
     /// The metrics endpoints, as `host:port`.
     pub targets: Vec<String>,

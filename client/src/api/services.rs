@@ -29,7 +29,7 @@ impl Health {
 /// The options and the current health of a client whose lock guards a service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ServiceReport {
     /// The virtual IPs that the holder assigns; at most four.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -80,7 +80,7 @@ pub enum Stage {
 /// What the leader needs to tell whether a service is up, and how long it may take to come up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Evidence {
     /// The client's stage.
     pub stage: Stage,

@@ -10,6 +10,7 @@ use super::{
 
 /// The response to `GET /status`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct StatusResponse {
     /// The responding node.
     pub node_id: String,
@@ -164,6 +165,7 @@ impl StatusResponse {
 
 /// A condition that needs an operator's attention.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Problem {
     /// A machine-readable code from a fixed set, also used as the label of `ringrift_p2p_problem`.
     pub code: String,
@@ -191,6 +193,7 @@ impl Problem {
 
 /// The voter that is due to preempt a working leader.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NextLeader {
     /// The voter's name.
     pub node_id: String,
@@ -200,6 +203,7 @@ pub struct NextLeader {
 
 /// A leader that has become unresponsive.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LostLeader {
     /// The leader's name.
     pub node_id: String,
@@ -213,6 +217,7 @@ pub struct LostLeader {
 
 /// A configured voter.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct VoterInfo {
     /// Whether the node is reachable.
     pub alive: bool,
@@ -262,6 +267,7 @@ impl VoterInfo {
 
 /// A summary of the voters' health.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct VoterHealth {
     /// The number of configured voters.
     pub voters_total: usize,
@@ -282,6 +288,7 @@ pub struct VoterHealth {
 /// Whether and how the responding node can reach one voter. See
 /// [`VoterReachability`](super::VoterReachability) for the links between other voters.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct VoterReach {
     /// Whether the node is reachable.
     pub alive: bool,
@@ -291,6 +298,7 @@ pub struct VoterReach {
 
 /// The leader that most voters report.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LeaderConsensus {
     /// The leader's name.
     pub consensus_leader: Option<String>,
@@ -302,6 +310,7 @@ pub struct LeaderConsensus {
 
 /// A check that a node's role agrees with its view of the leader.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LeadershipConsistency {
     /// The node's role.
     pub role: String,
@@ -315,6 +324,7 @@ pub struct LeadershipConsistency {
 
 /// The fields shared by `self` and each entry of `peers`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NodeSummary {
     /// The node's name.
     pub node_id: String,
@@ -351,6 +361,7 @@ pub struct NodeSummary {
 
 /// A peer, with the measurements that the responding node has made of it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PeerInfo {
     /// The fields shared with `self`.
     #[serde(flatten)]
@@ -383,6 +394,7 @@ impl PeerInfo {
 
 /// A summary of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct KnownPeer {
     /// The node's name.
     pub node_id: String,
@@ -418,6 +430,7 @@ impl KnownPeer {
 
 /// Identifies the configuration that a node is running with.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ConfigVersion {
     /// The hash of the file.
     pub hash: String,
@@ -427,6 +440,7 @@ pub struct ConfigVersion {
 
 /// A node's advertised gossip address.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct AdvertisedAddress {
     /// The IP address or host name.
     pub advertise_host: String,
@@ -436,6 +450,7 @@ pub struct AdvertisedAddress {
 
 /// How much of the cluster a node can reach.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PartitionInfo {
     /// `none`, `minority` (no quorum is reachable) or `isolated` (no other node is reachable).
     pub partition_status: String,
@@ -446,6 +461,7 @@ pub struct PartitionInfo {
 
 /// The state of a voter's vote store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct VoteStoreInfo {
     /// Whether votes can be persisted.
     pub works: bool,
@@ -455,6 +471,7 @@ pub struct VoteStoreInfo {
 
 /// The state of gossip encryption. Also the response to `POST /keys/reload`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct GossipKeys {
     /// Whether datagrams are encrypted.
     pub sealed: bool,
@@ -466,6 +483,7 @@ pub struct GossipKeys {
 
 /// The state of the leader hooks and command.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct WorkInfo {
     /// `idle`, `running`, `restarting` or `ending`.
     pub state: String,
@@ -486,6 +504,7 @@ pub struct WorkInfo {
 
 /// An exit of the `exec` command.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct CommandExit {
     /// The exit status, or 128 plus the signal that killed the command.
     pub code: u8,
@@ -495,8 +514,9 @@ pub struct CommandExit {
     pub ran_seconds: f64,
 }
 
-/// Compares this node's view of the cluster with the legacy process's view.
+/// Compares this node's view of the cluster with the Python orchestrator's view.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShadowInfo {
     /// The URL of the other process.
     pub url: String,
@@ -506,13 +526,14 @@ pub struct ShadowInfo {
     pub error: Option<String>,
     /// The fields of `/status` that are compared.
     pub fields: ByName<ComparedField>,
-    /// The voters whose legacy process claims to be the leader, sorted by name.
+    /// The voters whose orchestrator claims to be the leader, sorted by name.
     #[serde(default)]
     pub leaders: Vec<String>,
 }
 
 /// One field of `/status`, as reported by both processes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ComparedField {
     /// This node's value.
     pub ours: Value,

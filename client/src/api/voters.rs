@@ -6,6 +6,7 @@ use super::{ByName, MemberState};
 
 /// The response to `GET /voters`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct VotersResponse {
     /// The responding node.
     pub node_id: String,
@@ -21,8 +22,7 @@ pub struct VotersResponse {
     /// The number of voters that form a quorum.
     pub quorum_size: usize,
     /// The failure tolerance: how many more voters can fail while a quorum remains, with a voter
-    /// that may lead. If only one voter is configured to lead, and on nodes up to 1.0.0, this is
-    /// [`ExtendedVotersResponse::quorum_tolerance`].
+    /// that may lead. If only one voter is configured to lead, this is `quorum_tolerance`.
     pub survives: usize,
     /// The pending second step of a voter replacement, which either adds or removes a node.
     pub next: Option<NextVoter>,
@@ -51,34 +51,24 @@ pub struct VotersResponse {
     pub file: Option<String>,
     /// Why the cluster has not been bootstrapped yet, or `None` once it has.
     pub waiting: Option<String>,
-}
-
-/// The response to `GET /voters`: a [`VotersResponse`] with the fields added after 0.7.0.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ExtendedVotersResponse {
-    /// The fields of earlier releases.
-    #[serde(flatten)]
-    pub base: VotersResponse,
     /// The new gossip address of each voter that is waiting for all the others to reach it there.
     /// Only voters report this.
     #[serde(default, skip_serializing_if = "ByName::is_empty")]
     pub pending_moves: ByName<String>,
     /// How many more voters can fail without a loss of quorum, whether or not any of the rest may
-    /// lead. `None` up to 1.0.0.
-    #[serde(default)]
-    pub quorum_tolerance: Option<usize>,
-    /// The voters without any one of which there can be no leader. Empty up to 1.0.0.
-    #[serde(default)]
+    /// lead.
+    pub quorum_tolerance: usize,
+    /// The voters without any one of which there can be no leader.
     pub indispensable: Vec<String>,
     /// The unresponsive members that were last known as non-voting, which
-    /// `voters rescue --lost-workers` declares lost. Empty up to 1.1.0.
+    /// `voters rescue --lost-workers` declares lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_workers: Vec<String>,
 }
 
 /// The node that is added to or removed from the voter set next.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NextVoter {
     /// The node's name.
     pub node_id: String,
@@ -88,6 +78,7 @@ pub struct NextVoter {
 
 /// A member of the voter set, as the responding node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct VoterEntry {
     /// The node's name.
     pub node_id: String,
@@ -124,6 +115,7 @@ impl VoterEntry {
 
 /// A standby: an observer that can be promoted to a voter.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct StandbyEntry {
     /// The node's name.
     pub node_id: String,

@@ -6,9 +6,7 @@ use super::{
     ATTEMPT_LIMIT, Condition, Grant, LEADER_TIMEOUT, RETRY_INTERVAL, RequestError, Session,
     duration, elapsed, pace,
 };
-use crate::api::{
-    ErrorCode, ExtendedLockRequest, ExtendedLockResponse, Health, LockResponse, LockState,
-};
+use crate::api::{ErrorCode, Health, LockRequest, LockResponse, LockState};
 use crate::attempt::Attempt;
 use crate::leadership::boot_clock;
 
@@ -43,7 +41,7 @@ pub enum Acquired {
     /// The lock is held.
     Held(Grant),
     /// The job must not run. The response has the reason.
-    Skipped(Box<ExtendedLockResponse>),
+    Skipped(Box<LockResponse>),
 }
 
 /// Why an acquisition failed.
@@ -233,21 +231,21 @@ impl Session {
         &mut self,
         acquisition: &mut Acquisition,
         sent_at: Duration,
-        response: ExtendedLockResponse,
+        response: LockResponse,
     ) -> Result<Step, AcquireError> {
         acquisition.has_replied = true;
         if let Some(offer) = Grant::from_response(&self.config, sent_at, &response) {
             return Ok(self.on_offer(acquisition, sent_at, offer));
         }
-        if response.base.state() == Some(LockState::Done) {
+        if response.state() == Some(LockState::Done) {
             return Ok(Step::Finish(Acquired::Skipped(Box::new(response))));
         }
 
         // A response without a state says only that no leader has answered in time.
-        if response.base.state().is_some() {
+        if response.state().is_some() {
             self.late_grants.reset();
         }
-        self.on_refusal(acquisition, response.base).map(Step::Retry)
+        self.on_refusal(acquisition, response).map(Step::Retry)
     }
 
     fn on_offer(
@@ -315,7 +313,7 @@ impl Session {
         if health == Health::Unable { reason } else { None }
     }
 
-    fn acquire_request(&mut self, acquisition: &Acquisition) -> ExtendedLockRequest {
+    fn acquire_request(&mut self, acquisition: &Acquisition) -> LockRequest {
         let Acquisition { limits, started_at, queued_at, long_poll, .. } = *acquisition;
         let waited = elapsed(started_at);
         let remaining = limits.wait.map_or(Duration::MAX, |limit| limit.saturating_sub(waited));
@@ -323,12 +321,12 @@ impl Session {
 
         let mut request =
             self.request((remaining - wait).clamp(MIN_LEADER_TIMEOUT, LEADER_TIMEOUT));
-        request.base.wait_seconds = Some(wait.as_secs_f64());
-        request.base.waited_seconds = Some(elapsed(queued_at).as_secs_f64());
-        request.base.rank = self.config.rank;
+        request.wait_seconds = Some(wait.as_secs_f64());
+        request.waited_seconds = Some(elapsed(queued_at).as_secs_f64());
+        request.rank = self.config.rank;
 
         if let Some(job) = self.config.job {
-            request.base.once_within_seconds = Some(job.within.as_secs_f64());
+            request.once_within_seconds = Some(job.within.as_secs_f64());
             request.due_unix = Some(job.due.as_secs_f64());
             request.force = job.force;
             request.no_retry = job.no_retry;

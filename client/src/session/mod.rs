@@ -20,9 +20,7 @@ use std::io;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::api::{
-    ExtendedLockRequest, ExtendedLockResponse, Health, LockRequestBody, RefusalResponse,
-};
+use crate::api::{Health, LockRequest, LockResponse, RefusalResponse};
 use crate::attempt::Attempt;
 use crate::connection::{Connection, Error};
 use crate::leadership::boot_clock;
@@ -305,22 +303,21 @@ impl Session {
     }
 
     /// Builds a request with the fields that every operation shares.
-    fn request(&mut self, leader_timeout: Duration) -> ExtendedLockRequest {
+    fn request(&mut self, leader_timeout: Duration) -> LockRequest {
         let Config { ttl, grace, .. } = self.config;
         let grace = match ttl {
             Some(ttl) => Some(self.config.grace_for(ttl)),
             None => grace,
         };
 
-        let mut request = ExtendedLockRequest {
+        LockRequest {
+            attempt: Some(self.attempt.id()),
             ttl_seconds: ttl.map(|ttl| ttl.as_secs_f64()),
             grace_seconds: grace.map(|grace| grace.as_secs_f64()),
             timeout_seconds: Some(leader_timeout.as_secs_f64()),
             service: self.config.service.as_ref().map(|service| self.reporter.report(service)),
-            ..ExtendedLockRequest::default()
-        };
-        request.base.attempt = Some(self.attempt.id());
-        request
+            ..LockRequest::default()
+        }
     }
 
     /// Applies an offer to the attempt. Returns whether the lock is held.
@@ -333,18 +330,15 @@ impl Session {
     }
 
     /// Sends one request. Cancelling it closes the connection, which withdraws a waiting acquire.
-    async fn send(
-        &mut self,
-        request: &ExtendedLockRequest,
-    ) -> Result<ExtendedLockResponse, RequestError> {
-        let body = LockRequestBody {
-            request: request.clone(),
+    async fn send(&mut self, request: &LockRequest) -> Result<LockResponse, RequestError> {
+        let body = LockRequest {
             late: self.late_grants.is_late(),
             evidence: self.reporter.reported_evidence(),
+            ..request.clone()
         };
         let body = serde_json::to_string(&body).map_err(malformed)?;
 
-        let waits = [request.base.wait_seconds, request.timeout_seconds];
+        let waits = [request.wait_seconds, request.timeout_seconds];
         let limit = REPLY_TIMEOUT + waits.into_iter().filter_map(duration).sum();
         let exchange = timeout(limit, self.post(body)).await;
         let reply = exchange.map_err(|_| RequestError::Timeout(limit))?;

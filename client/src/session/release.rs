@@ -4,7 +4,7 @@ use core::time::Duration;
 use tokio::time::timeout;
 
 use super::{LEADER_TIMEOUT, RETRY_INTERVAL, Session, elapsed, pace};
-use crate::api::{ExtendedLockRequest, JobOutcome, LockState};
+use crate::api::{JobOutcome, LockRequest, LockState};
 use crate::leadership::boot_clock;
 
 /// How long a release is worth retrying. The node keeps retransmitting it, and at worst the lock
@@ -32,7 +32,7 @@ pub struct Report {
 }
 
 impl Report {
-    fn add_to(self, request: &mut ExtendedLockRequest) {
+    fn add_to(self, request: &mut LockRequest) {
         let outcome = match self.outcome {
             Outcome::Finished => JobOutcome::Finished,
             Outcome::Interrupted => JobOutcome::Interrupted,
@@ -50,9 +50,9 @@ impl Session {
     /// `report` is ignored unless the lock guards a job.
     pub async fn release(&mut self, report: Option<Report>) {
         let mut request = self.request(LEADER_TIMEOUT);
-        request.base.ended = true;
+        request.ended = true;
         if self.grant.is_some() {
-            request.base.worked_seconds = Some(elapsed(self.acquired_at).as_secs_f64());
+            request.worked_seconds = Some(elapsed(self.acquired_at).as_secs_f64());
         }
 
         if self.config.job.is_some()
@@ -65,7 +65,7 @@ impl Session {
         loop {
             let sent_at = boot_clock();
             let reply = self.send(&request).await;
-            if reply.is_ok_and(|response| response.base.state() == Some(LockState::Free)) {
+            if reply.is_ok_and(|response| response.state() == Some(LockState::Free)) {
                 return;
             }
             pace(sent_at, RETRY_INTERVAL).await;
@@ -76,7 +76,7 @@ impl Session {
     /// leader may have granted the lock just as the caller gave up.
     pub async fn cancel(&mut self) {
         let mut request = self.request(RELEASE_TIMEOUT);
-        request.base.ended = true;
+        request.ended = true;
         if self.config.job.is_some() {
             Report { outcome: Outcome::NotStarted, exit_status: None }.add_to(&mut request);
         }

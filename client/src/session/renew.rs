@@ -60,9 +60,9 @@ impl Session {
             let sent_at = boot_clock();
             let &Grant { token, term, .. } = self.held()?;
             let mut request = self.request(LEADER_TIMEOUT);
-            request.base.token = Some(token);
-            request.base.term = Some(term);
-            request.base.worked_seconds = Some(elapsed(self.acquired_at).as_secs_f64());
+            request.token = Some(token);
+            request.term = Some(term);
+            request.worked_seconds = Some(elapsed(self.acquired_at).as_secs_f64());
             self.reporter.add_stuck(&mut request.service);
 
             let response = match self.send(&request).await {
@@ -76,21 +76,20 @@ impl Session {
                 return self.held().cloned().map(Status::Renewed);
             }
 
-            let base = response.base;
-            match base.state() {
-                Some(LockState::NewLeader) if base.term != term => {
+            match response.state() {
+                Some(LockState::NewLeader) if response.term != term => {
                     // Repeat the renewal in the new leader's term.
-                    self.grant.as_mut()?.term = base.term;
+                    self.grant.as_mut()?.term = response.term;
                 }
                 // At this point, `Yours` does not refer to the token that the work is using.
                 Some(LockState::Free | LockState::Held | LockState::Yours) => {
                     self.attempt.end();
                     let reason =
-                        base.error.as_deref().unwrap_or("the leader no longer has this grant");
+                        response.error.as_deref().unwrap_or("the leader no longer has this grant");
                     return Some(Status::Revoked(reason.to_owned()));
                 }
                 _ => {
-                    let reason = base.error.as_deref().unwrap_or("the leader did not renew it");
+                    let reason = response.error.as_deref().unwrap_or("the leader did not renew it");
                     return Some(Status::Failed(reason.to_owned()));
                 }
             }

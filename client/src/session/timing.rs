@@ -5,7 +5,7 @@
 use core::time::Duration;
 
 use super::{Config, DEFAULT_GRACE, Grant, MAX_TTL, duration};
-use crate::api::{ExtendedLockResponse, LockState};
+use crate::api::{LockResponse, LockState};
 
 /// Work is killed this long before its deadline, so that it is gone in time even on a busy machine.
 pub const KILL_MARGIN: Duration = Duration::from_millis(100);
@@ -31,14 +31,13 @@ impl Grant {
     pub(super) fn from_response(
         config: &Config,
         sent_at: Duration,
-        response: &ExtendedLockResponse,
+        response: &LockResponse,
     ) -> Option<Self> {
-        let base = &response.base;
-        if base.state() != Some(LockState::Yours) {
+        if response.state() != Some(LockState::Yours) {
             return None;
         }
 
-        let length = duration(base.seconds_left)?;
+        let length = duration(response.seconds_left)?;
         let ttl = duration(response.ttl_seconds)?;
 
         // The length of a grant that was waited for includes the wait.
@@ -49,13 +48,13 @@ impl Grant {
         let grace = config.grace_for(ttl).min(until_kill.saturating_sub(2 * interval));
 
         Some(Self {
-            token: base.token?,
+            token: response.token?,
             deadline: sent_at.saturating_add(length),
             ttl,
             grace,
             max_outage: until_kill.saturating_sub(grace + interval),
-            yields: base.yields,
-            term: base.term,
+            yields: response.yields,
+            term: response.term,
         })
     }
 

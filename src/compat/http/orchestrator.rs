@@ -1,11 +1,8 @@
 //! Routes and fields that exist only for clients of the Python `p2p_orchestrator`.
 
 use hyper::StatusCode;
-use ringrift_client::api::{
-    ErrorCode, OldClusterStatus, OldNodeFields, OldPeer, PeerInfo, StatusResponse,
-};
+use ringrift_client::api::{ErrorCode, OldClusterStatus, OldNodeFields, OldPeer, StatusResponse};
 use ringrift_wire::NodeId;
-use serde_json::{Map, Value};
 
 use crate::http::context::RequestContext;
 use crate::http::response::HttpResponse;
@@ -42,24 +39,6 @@ pub(crate) fn node_fields(context: &RequestContext<'_>, id: NodeId) -> OldNodeFi
         alternate_ips: addresses.iter().skip(1).cloned().collect(),
         addresses,
         ..OldNodeFields::default()
-    }
-}
-
-/// Serializes a peer with the orchestrator's fields last. [`PeerInfo`] has them in the middle,
-/// because it flattens a node summary that ends with them.
-pub(crate) fn peer_fields(peer: &PeerInfo) -> Map<String, Value> {
-    let mut fields = to_json_object(peer);
-    for (name, value) in to_json_object(&peer.node.old) {
-        fields.shift_remove(&name);
-        fields.insert(name, value);
-    }
-    fields
-}
-
-fn to_json_object(value: &impl serde::Serialize) -> Map<String, Value> {
-    match serde_json::to_value(value) {
-        Ok(Value::Object(fields)) => fields,
-        _ => Map::new(),
     }
 }
 

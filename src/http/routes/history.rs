@@ -37,7 +37,7 @@ impl Server {
             _ => return HttpResponse::bad_request("`timeline` must be `cluster` or `local`"),
         };
 
-        let mut body = fields::election_status(&self.with_context(election::response));
+        let mut body = fields::merge(&self.with_context(election::response));
         body["timeline"] = fields::merge(&timeline);
         HttpResponse::json(StatusCode::OK, &body)
     }

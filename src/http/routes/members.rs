@@ -2,8 +2,8 @@
 
 use core::net::SocketAddr;
 use ringrift_client::api::{
-    Accusation, ExtendedMemberInfo, ExtendedMembersResponse, LinkInfo, MemberInfo, ProbeCounts,
-    RefutationInfo, SuspicionInfo, VoterReachability,
+    Accusation, LinkInfo, MemberInfo, MembersResponse, ProbeCounts, RefutationInfo, SuspicionInfo,
+    VoterReachability,
 };
 use ringrift_proto::node::status::{LinkQuality, MemberStatus, ReachabilityRow};
 
@@ -12,10 +12,7 @@ use crate::http::context::{RequestContext, millis, name, names};
 use crate::state::member_filter::MemberFilter;
 
 /// Builds the response. This node is listed first.
-pub(super) fn response(
-    context: &RequestContext<'_>,
-    filter: &MemberFilter,
-) -> ExtendedMembersResponse {
+pub(super) fn response(context: &RequestContext<'_>, filter: &MemberFilter) -> MembersResponse {
     let status = context.view.status;
     let local_member = MemberInfo {
         node_id: context.node_id(),
@@ -30,23 +27,22 @@ pub(super) fn response(
     };
     let others = status.members.iter().map(|member| (member.id, member_info(context, member)));
 
-    let mut response = ExtendedMembersResponse::default();
-    response.node_id = context.node_id();
-    response.local_health = status.local_health;
-    for row in &status.reachability {
-        response.voter_reachability.insert(row.reporter.to_string(), reachability(context, row));
-    }
-
-    for (id, info) in core::iter::once((status.node, local_member)).chain(others) {
-        let labels = status.labels_of(id);
-        if filter.matches(&info.state, labels) {
-            let mut member = ExtendedMemberInfo::default();
-            member.base = info;
-            member.labels = labels.clone();
-            response.members.push(member);
+    let mut members = Vec::new();
+    for (id, member) in core::iter::once((status.node, local_member)).chain(others) {
+        if filter.matches(&member.state, status.labels_of(id)) {
+            members.push(MemberInfo { labels: status.labels_of(id).clone(), ..member });
         }
     }
-    response
+
+    let rows = status.reachability.iter();
+    MembersResponse {
+        node_id: context.node_id(),
+        local_health: status.local_health,
+        members,
+        voter_reachability: rows
+            .map(|row| (row.reporter.to_string(), reachability(context, row)))
+            .collect(),
+    }
 }
 
 fn member_info(context: &RequestContext<'_>, member: &MemberStatus) -> MemberInfo {
@@ -82,6 +78,7 @@ fn member_info(context: &RequestContext<'_>, member: &MemberStatus) -> MemberInf
         }),
         conflict: conflict(member),
         address_refused: address_refused(member),
+        ..MemberInfo::default()
     }
 }
 

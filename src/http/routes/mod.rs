@@ -5,7 +5,7 @@
 
 pub(super) mod admission;
 mod discovery;
-pub(crate) mod election;
+mod election;
 pub(super) mod events;
 pub(super) mod history;
 pub(super) mod leader_wait;
@@ -14,7 +14,7 @@ mod members;
 pub(super) mod operator;
 mod page;
 mod probes;
-pub(crate) mod status;
+pub(super) mod status;
 pub(super) mod summary;
 pub(super) mod versions;
 mod voters;
@@ -35,7 +35,7 @@ use super::access::Caller;
 use super::access::guard::{self, ConnAddrs};
 use super::context::RequestContext;
 use super::response::HttpResponse;
-use crate::compat::http::{fields, orchestrator};
+use crate::compat::http::orchestrator;
 use crate::diagnosis;
 use crate::peer::{COMMAND_PATH, invitation};
 use crate::state::NodeInfo;
@@ -141,7 +141,7 @@ const ROUTES: [(&str, Access, Route); 37] = [
         "/election/status",
         Read,
         expensive(|request| {
-            let body = fields::election_status(&election::response(request.context));
+            let body = election::response(request.context);
             HttpResponse::json(StatusCode::OK, &body)
         }),
     ),
@@ -360,7 +360,7 @@ fn members_page(request: &PageRequest<'_>) -> HttpResponse {
     match request.member_filter() {
         Ok(filter) => {
             let list = members::response(request.context, &filter);
-            HttpResponse::json(StatusCode::OK, &fields::members(&list))
+            HttpResponse::json(StatusCode::OK, &list)
         }
         Err(error) => HttpResponse::bad_request(error),
     }

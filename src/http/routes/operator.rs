@@ -14,7 +14,6 @@ use serde_json::{Map, Value};
 use crate::config::text::decode_strict;
 use crate::http::context::{RequestContext, name, seconds};
 use crate::http::response::{HttpResponse, code_of};
-use crate::state::work_run::RetryableRefusal;
 
 /// The maximum length of a trigger's reason, in characters.
 const MAX_REASON_CHARS: usize = 200;
@@ -141,8 +140,8 @@ pub(in crate::http) fn response(reply: &Reply, context: &RequestContext<'_>) -> 
     }
 }
 
-fn refused_until_handover(base: RefusalResponse, context: &RequestContext<'_>) -> HttpResponse {
-    let body = RetryableRefusal { base, retry_for_seconds: Some(handover_seconds(context)) };
+fn refused_until_handover(refusal: RefusalResponse, context: &RequestContext<'_>) -> HttpResponse {
+    let body = RefusalResponse { retry_for_seconds: Some(handover_seconds(context)), ..refusal };
     HttpResponse::json(StatusCode::CONFLICT, &body)
 }
 

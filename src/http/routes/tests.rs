@@ -142,7 +142,6 @@ fn status_schema() {
         cluster str, lease_length float, lease_mode =auto|=fixed, lease_reason str|null, leader_lost {{}}|null, config_version {{}}, network {{}}, partition {{}}, vote_store {{}}, gossip {{}},
         admits_others bool, shadow {{}}|null, problems [],
         work_queue_size int, active_jobs int, selfplay_jobs int, training_jobs int, local_selfplay_jobs int, swim_raft {{}}, gossip_metrics {{}},
-        warnings [], guardian_pid int|null, voter_config_led int, follows_over =gossip, source null,
         summary {{}}|null, verdicts {{}},
         lease_memory =short|=long|null, lease_memory_reason str|null"
     );
@@ -156,14 +155,14 @@ fn status_schema() {
         leader_id str|null, leader_term int|null, has_gpu bool, gpu_name text,
         tailscale_ip str|null, version str|null, is_voter bool, status =alive|=dead"
     );
-    let legacy_fields = "cpu_percent float, memory_percent float, disk_percent float, gpu_percent float, gpu_memory_percent float,
+    let orchestrator_fields = "cpu_percent float, memory_percent float, disk_percent float, gpu_percent float, gpu_memory_percent float,
         selfplay_jobs int, training_jobs int, capabilities [], nat_blocked bool, retired bool, addresses [], alternate_ips []";
+    let node = format!("{node}, {orchestrator_fields}");
     let peer = format!(
         "{node}, is_alive bool, alive bool, state {STATE}, leader_eligible bool,
         seconds_since_heartbeat float|null, rtt_ms float|null, incarnation int,
-        conflict str|null, {legacy_fields}"
+        conflict str|null"
     );
-    let node = format!("{node}, {legacy_fields}");
     let known_peer = format!(
         "node_id str, host str, port int, role {ROLE}, status =alive|=dead, state {STATE},
         is_alive bool, last_heartbeat float, last_seen_seconds float|null, capabilities [],
@@ -210,7 +209,7 @@ fn election_status_schema() {
         "node_id str, role {ROLE}, leader_id str|null, no_leader_reason str|null, term int,
         voted_for str|null, voters [id], candidates [id], quorum_size int, voters_alive int,
         quorum_ok bool, election_in_progress bool, lease {{}}, promise {{}}, priority [],
-        preemption {{}}|null, why {{}}, cooldown_seconds float, drained bool, last_elections [], takeover {{}}|null"
+        preemption {{}}|null, why {{}}, cooldown_seconds float, drained bool, last_elections []"
     );
     for status in fixtures::all() {
         let body = json(&get(&status, "/election/status"));
@@ -221,7 +220,7 @@ fn election_status_schema() {
         let ranking = body["priority"].as_array().unwrap();
         for (entry, rank) in ranking.iter().zip(1..) {
             let table = "node_id str, rank int, stability int, centrality int, gpu bool,
-                configured int, ineligible str|null, last bool, said {}|null, drained bool";
+                configured int, ineligible str|null, last bool, said {}|null";
             assert_schema(entry, table, "priority");
             assert_eq!(entry["rank"], rank);
         }
@@ -588,7 +587,7 @@ fn discovery_lists_every_node() {
 }
 
 #[test]
-fn legacy_routes() {
+fn orchestrator_routes() {
     let status = fixtures::leader();
     let body = json(&get(&status, "/api/cluster/status"));
     assert_eq!((&body["success"], &body["leader_id"]), (&true.into(), &fixtures::VOTERS[0].into()));

@@ -3,22 +3,20 @@
 //! Gossip does not carry a node's version, but every release reports it in `/status`.
 
 use hyper::{StatusCode, Uri};
-use ringrift_client::api::{ExtendedMemberInfo, ExtendedMembersResponse, MemberInfo};
+use ringrift_client::api::MemberInfo;
 use ringrift_wire::NodeId;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use serde::Deserialize;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::members;
-use crate::compat::http::fields;
 use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::peer::Reader;
 use crate::state::member_filter::MemberFilter;
-use crate::state::member_version::{FETCH_TIMEOUT, MemberVersion, QUEUE_TIMEOUT};
+use crate::state::member_version::{FETCH_TIMEOUT, QUEUE_TIMEOUT};
 use crate::state::query::Query;
 
 /// The maximum number of members that a node asks at once, over all requests.
@@ -69,68 +67,42 @@ impl Server {
     ) -> Result<HttpResponse, HttpResponse> {
         let filter = MemberFilter::from_query(uri.query().unwrap_or_default())
             .map_err(HttpResponse::bad_request)?;
-        let list = self.with_context(|context| members::response(context, &filter));
+        let mut list = self.with_context(|context| members::response(context, &filter));
         match parameter {
-            "true" | "1" => {}
-            "false" | "0" => {
-                return Ok(HttpResponse::json(StatusCode::OK, &fields::members(&list)));
-            }
+            "true" | "1" => self.add_versions(&mut list.members).await,
+            "false" | "0" => {}
             _ => return Err(HttpResponse::bad_request("`versions` must be true or false")),
         }
-
-        let members: Vec<_> = list.members.iter().map(|member| &member.base).collect();
-        let versions = self.fetch_versions(&members).await;
-        Ok(response(&list, &versions))
+        Ok(HttpResponse::json(StatusCode::OK, &list))
     }
 
-    async fn fetch_versions(&self, members: &[&MemberInfo]) -> BTreeMap<String, MemberVersion> {
+    async fn add_versions(&self, members: &mut [MemberInfo]) {
         let status = self.shared.status.load_full();
-        let mut versions = BTreeMap::new();
         let mut fetches = JoinSet::new();
-        for member in members {
-            let name = member.node_id.clone();
-            let peer = name.parse().ok().and_then(|id| status.member(id));
+        for (index, member) in members.iter_mut().enumerate() {
+            let peer = member.node_id.parse().ok().and_then(|id| status.member(id));
             if member.is_self {
-                versions.insert(name, Ok(env!("CARGO_PKG_VERSION").to_owned()).into());
+                set_version(member, Ok(env!("CARGO_PKG_VERSION").to_owned()));
             } else if let Some(peer) = peer
                 && peer.health.is_reachable()
             {
                 let reader = Reader::new(Arc::clone(&self.shared.peers), peer.id);
                 let fetch = self.version_fetches.clone().run(fetch_version(reader, peer.id));
-                fetches.spawn(async move { (name, fetch.await) });
+                fetches.spawn(async move { (index, fetch.await) });
             } else {
-                versions.insert(name, Err("it is not alive".to_owned()).into());
+                set_version(member, Err("it is not alive".to_owned()));
             }
         }
 
-        for (name, fetched) in fetches.join_all().await {
-            versions.insert(name, fetched.into());
+        for (index, fetched) in fetches.join_all().await {
+            set_version(&mut members[index], fetched);
         }
-        versions
     }
 }
 
-/// A member with its version, which the released type cannot gain.
-#[derive(Serialize)]
-struct VersionedMember<'a> {
-    #[serde(flatten)]
-    member: &'a ExtendedMemberInfo,
-    #[serde(flatten)]
-    version: Option<&'a MemberVersion>,
-}
-
-fn response(
-    list: &ExtendedMembersResponse,
-    versions: &BTreeMap<String, MemberVersion>,
-) -> HttpResponse {
-    let mut entries = Vec::new();
-    for member in &list.members {
-        entries.push(VersionedMember { member, version: versions.get(&member.base.node_id) });
-    }
-
-    let mut body = fields::merge(&fields::members(list));
-    body["members"] = fields::merge(&entries);
-    HttpResponse::json(StatusCode::OK, &body)
+fn set_version(member: &mut MemberInfo, fetched: Result<String, String>) {
+    member.version_error = fetched.as_ref().err().cloned();
+    member.version = Some(fetched.ok());
 }
 
 /// The fields of `/status` that identify a node and its release.

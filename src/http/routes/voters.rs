@@ -2,7 +2,7 @@
 
 use core::net::SocketAddr;
 use ringrift_client::api::{
-    ExtendedVotersResponse, NextVoter, StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse,
+    NextVoter, StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse,
 };
 use ringrift_proto::election::VoterChange;
 use ringrift_proto::node::status::Health;
@@ -14,19 +14,6 @@ use crate::diagnosis::advice;
 use crate::http::context::{RequestContext, name, names};
 use crate::http::response::HttpResponse;
 use crate::state::succession::is_standby;
-
-/// Lists the voter set as this node knows it.
-pub(super) fn response(context: &RequestContext<'_>) -> ExtendedVotersResponse {
-    let mut response = ExtendedVotersResponse::default();
-    response.base = base_response(context);
-    response.quorum_tolerance = Some(context.view.status.failure_tolerance());
-    response.indispensable = names(context.electorate().indispensable());
-    response.lost_workers = names(context.view.lost_workers());
-    for (id, to) in &context.view.status.pending_moves {
-        response.pending_moves.insert(id.to_string(), to.to_string());
-    }
-    response
-}
 
 /// Returns the value of `survives`. A cluster with one intended leader has no failover by design, so
 /// only its quorum counts: scripts that wait for a spare voter would otherwise never proceed.
@@ -42,7 +29,8 @@ fn survives(context: &RequestContext<'_>) -> usize {
     if intended_leaders == 1 { status.failure_tolerance() } else { context.electorate().survives() }
 }
 
-fn base_response(context: &RequestContext<'_>) -> VotersResponse {
+/// Lists the voter set as this node knows it.
+pub(super) fn response(context: &RequestContext<'_>) -> VotersResponse {
     let view = &context.view;
     let config = &context.info.config;
     let status = view.status;
@@ -56,6 +44,7 @@ fn base_response(context: &RequestContext<'_>) -> VotersResponse {
         only_in_file = names(config.voters.iter().copied().filter(|&id| !voter_set.contains(id)));
     }
 
+    let pending_moves = status.pending_moves.iter();
     VotersResponse {
         node_id: context.node_id(),
         version: voter_set.id.version,
@@ -77,6 +66,10 @@ fn base_response(context: &RequestContext<'_>) -> VotersResponse {
         only_in_file,
         file: config.path.as_ref().map(|path| path.display().to_string()),
         waiting: status.bootstrap.as_ref().map(|_| status.no_leader_reason.clone()),
+        pending_moves: pending_moves.map(|(id, to)| (id.to_string(), to.to_string())).collect(),
+        quorum_tolerance: status.failure_tolerance(),
+        indispensable: names(context.electorate().indispensable()),
+        lost_workers: names(view.lost_workers()),
     }
 }
 
@@ -240,7 +233,7 @@ mod tests {
             }
 
             let response = response(&context(&status, &info()));
-            assert_eq!(response.base.survives, survives);
+            assert_eq!(response.survives, survives);
             assert_eq!(response.indispensable, [status.node.as_str()]);
         }
     }
@@ -248,7 +241,7 @@ mod tests {
     #[test]
     fn voter_that_cannot_run_the_work_is_no_spare() {
         let (status, info) = (fully_connected_leader(), info());
-        assert_eq!(response(&context(&status, &info)).base.survives, 2);
+        assert_eq!(response(&context(&status, &info)).survives, 2);
 
         let mut broken = VoterSummary::default();
         broken.faults.broken_programs.push("cannot run hooks.on_gain".to_owned());
@@ -258,7 +251,7 @@ mod tests {
         info.summary.store(LatestSummary { summary: Some((summary, NOW)), ..Default::default() });
 
         let response = response(&context(&status, &info));
-        assert_eq!((response.base.survives, response.quorum_tolerance), (0, Some(2)));
+        assert_eq!((response.survives, response.quorum_tolerance), (0, 2));
         assert_eq!(response.indispensable, [status.node.as_str()]);
     }
 

@@ -24,7 +24,6 @@ use super::client::Client;
 use super::connections::ConnectionSlot;
 use super::socket::Socket;
 use super::state::Server;
-use crate::compat::http::fields;
 use crate::compat::log_targets::HTTP_DISPATCH;
 use crate::http::access::guard::ConnAddrs;
 use crate::http::access::peer::Peer;
@@ -309,7 +308,7 @@ impl Server {
         };
 
         match outcome {
-            Some(Ok(keys)) => fields::gossip_keys(&keys),
+            Some(Ok(keys)) => HttpResponse::json(StatusCode::OK, &keys),
             Some(Err(message)) => {
                 HttpResponse::error(StatusCode::CONFLICT, ErrorCode::KeysUnchanged, message)
             }

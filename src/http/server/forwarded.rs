@@ -22,7 +22,7 @@ use crate::http::response::{HttpResponse, Payload};
 use crate::http::routes::{self, admission, history, operator, status, work};
 use crate::peer::{CommandError, ForwardError, Incoming, Purpose, Revocation};
 use crate::state::summary::PATH as SUMMARY_PATH;
-use crate::state::work_run::{PATH as WORK_PATH, RetryableRefusal};
+use crate::state::work_run::PATH as WORK_PATH;
 
 impl Server {
     /// Forwards a command to another node. Returns its response, or a 503 response if the command may
@@ -75,7 +75,7 @@ impl Server {
             let lease = context.view.status.election.lease_length;
             may_be_down.then(|| seconds(lease))
         });
-        let response = RetryableRefusal { base: refusal, retry_for_seconds };
+        let response = RefusalResponse { retry_for_seconds, ..refusal };
         HttpResponse::json(StatusCode::CONFLICT, &response)
     }
 

@@ -2,8 +2,7 @@
 
 use core::time::Duration;
 use ringrift_client::api::{
-    ExtendedVotersResponse, Ineligibility, MemberState, MembersResponse, StatusResponse,
-    VotersResponse,
+    Ineligibility, MemberState, MembersResponse, StatusResponse, VotersResponse,
 };
 use ringrift_proto::node::format_list;
 use ringrift_wire::NodeId;
@@ -212,8 +211,7 @@ fn retry(change: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
 
 fn fetch_state(layout: &Layout, asks_leader: bool) -> Result<ClusterState, Failure> {
     let node = local(Some(&layout.config))?;
-    let (_, response) = node.read::<ExtendedVotersResponse>("/voters")?;
-    let voters = &response.base;
+    let (_, voters) = node.read::<VotersResponse>("/voters")?;
     let (_, members) = node.read::<MembersResponse>("/members")?;
     let leader = voters
         .leader_id
@@ -263,8 +261,8 @@ fn fetch_state(layout: &Layout, asks_leader: bool) -> Result<ClusterState, Failu
         address: own_entry.and_then(|member| member.address.clone()).unwrap_or_default(),
         knows_all_peers,
         leader,
-        failure_tolerance: if response.indispensable.is_empty() { voters.survives } else { 0 },
-        quorum_tolerance: response.quorum_tolerance.unwrap_or(voters.survives),
+        failure_tolerance: if voters.indispensable.is_empty() { voters.survives } else { 0 },
+        quorum_tolerance: voters.quorum_tolerance,
         target_size: voters.wanted,
         alive,
         voters: voters.voters.iter().filter_map(|voter| voter.node_id.parse().ok()).collect(),

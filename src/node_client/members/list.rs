@@ -2,14 +2,14 @@
 //!
 //! The warnings about a filter that matches nothing need the whole list.
 
-use ringrift_client::api::{ExtendedMemberInfo, MemberInfo};
+use ringrift_client::api::MemberInfo;
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
 use crate::exit::Failure;
 use crate::node_client::NodeUrl;
 use crate::state::member_filter::MemberFilter;
-use crate::state::member_version::{FETCH_TIMEOUT, MemberVersion, QUEUE_TIMEOUT};
+use crate::state::member_version::{FETCH_TIMEOUT, QUEUE_TIMEOUT};
 
 /// The response to `GET /members`. It keeps the JSON, so that printing it loses no fields.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub struct MemberList {
 /// One member, both parsed and as JSON.
 #[derive(Clone, Debug)]
 pub(super) struct Member {
-    pub(super) info: ExtendedMemberInfo,
+    pub(super) info: MemberInfo,
     pub(super) json: Value,
 }
 
@@ -48,37 +48,28 @@ impl MemberList {
         let entries = body.get_mut("members").map(Value::take).unwrap_or_default();
         let mut members = Vec::new();
         for json in Vec::<Value>::deserialize(entries)? {
-            members.push(Member { info: ExtendedMemberInfo::deserialize(&json)?, json });
+            members.push(Member { info: MemberInfo::deserialize(&json)?, json });
         }
         Ok(Self { body, members })
     }
 
     /// Returns whether the node has heard from another member since it started.
     pub(super) fn has_contact(&self) -> bool {
-        self.members
-            .iter()
-            .map(|member| &member.info.base)
-            .any(|member| !member.is_self && member.last_seen_seconds.is_some())
+        self.members().any(|member| !member.is_self && member.last_seen_seconds.is_some())
     }
 
     /// Returns the [warnings](MemberFilter::warnings) about `filter`.
     pub fn warnings(&self, filter: &MemberFilter) -> Vec<String> {
-        filter.warnings(self.members.iter().map(|member| &member.info))
+        filter.warnings(self.members())
     }
 
     pub fn filtered(mut self, filter: &MemberFilter) -> Self {
-        self.members.retain(|member| filter.matches(&member.info.base.state, &member.info.labels));
+        self.members.retain(|member| filter.matches(&member.info.state, &member.info.labels));
         self
     }
 
-    /// Returns each member with its version.
-    pub(crate) fn versions(&self) -> Vec<(&MemberInfo, MemberVersion)> {
-        let mut versions = Vec::new();
-        for member in &self.members {
-            let version = MemberVersion::deserialize(&member.json).unwrap_or_default();
-            versions.push((&member.info.base, version));
-        }
-        versions
+    pub(crate) fn members(&self) -> impl Iterator<Item = &MemberInfo> + Clone {
+        self.members.iter().map(|member| &member.info)
     }
 
     pub fn into_json(mut self) -> String {

@@ -31,10 +31,10 @@ pub(super) fn watched_fields(list: &MemberList) -> Vec<WatchedFields> {
     list.members
         .iter()
         .map(|member| WatchedFields {
-            name: member.info.base.node_id.clone(),
-            address: member.info.base.address.clone(),
+            name: member.info.node_id.clone(),
+            address: member.info.address.clone(),
             labels: member.info.labels.clone(),
-            is_alive: StateSelector::ALIVE.matches(&member.info.base.state),
+            is_alive: StateSelector::ALIVE.matches(&member.info.state),
         })
         .collect()
 }
@@ -57,8 +57,8 @@ impl View {
     ///
     /// A node is isolated if it has yet to hear from another member, and does not lead.
     pub(super) fn update(&mut self, mut list: MemberList, is_isolated: bool) -> Option<MemberList> {
-        let local = list.members.iter().find(|member| member.info.base.is_self)?;
-        let uptime = local.info.base.since_seconds;
+        let local = list.members.iter().find(|member| member.info.is_self)?;
+        let uptime = local.info.since_seconds;
         let has_restarted = uptime < self.isolated_at;
         if is_isolated || has_restarted {
             self.isolated_at = uptime;
@@ -91,12 +91,12 @@ impl View {
 /// Adds what the node has not learned yet from `previous`. Whatever it does know takes precedence.
 fn fill_gaps(mut members: Vec<Member>, previous: Vec<Member>) -> Vec<Member> {
     let mut previous: BTreeMap<String, Member> =
-        previous.into_iter().map(|member| (member.info.base.node_id.clone(), member)).collect();
+        previous.into_iter().map(|member| (member.info.node_id.clone(), member)).collect();
     for member in &mut members {
-        let Some(earlier) = previous.remove(&member.info.base.node_id) else { continue };
+        let Some(earlier) = previous.remove(&member.info.node_id) else { continue };
         if is_unknown(member) {
             *member = earlier;
-        } else if member.info.labels.is_empty() && !member.info.base.is_self {
+        } else if member.info.labels.is_empty() && !member.info.is_self {
             member.json["labels"] = serde_json::json!(earlier.info.labels);
             member.info.labels = earlier.info.labels;
         }
@@ -104,19 +104,18 @@ fn fill_gaps(mut members: Vec<Member>, previous: Vec<Member>) -> Vec<Member> {
     members.extend(previous.into_values());
 
     // Restore the node's order.
-    members
-        .sort_by_cached_key(|member| (!member.info.base.is_self, member.info.base.node_id.clone()));
+    members.sort_by_cached_key(|member| (!member.info.is_self, member.info.node_id.clone()));
     members
 }
 
 fn is_unknown(member: &Member) -> bool {
-    member.info.base.state() == Some(MemberState::Unknown)
+    member.info.state() == Some(MemberState::Unknown)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringrift_client::api::ExtendedMemberInfo;
+    use ringrift_client::api::MemberInfo;
     use serde_json::json;
 
     /// Builds the list of a node with this uptime. Each other member is `NAME STATE [GPU]`.
@@ -124,11 +123,11 @@ mod tests {
         let mut members = Vec::new();
         for text in ["local alive"].iter().chain(others) {
             let mut words = text.split(' ').map(str::to_owned);
-            let mut member = ExtendedMemberInfo::default();
-            member.base.is_self = members.is_empty();
-            member.base.since_seconds = uptime;
-            member.base.node_id = words.next().unwrap();
-            member.base.state = words.next().unwrap();
+            let mut member = MemberInfo::default();
+            member.is_self = members.is_empty();
+            member.since_seconds = uptime;
+            member.node_id = words.next().unwrap();
+            member.state = words.next().unwrap();
             member.labels.extend(words.map(|gpu| ("gpu".to_owned(), gpu)));
             members.push(member);
         }

@@ -16,7 +16,7 @@ mod withdraw;
 use core::time::Duration;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use ringrift_client::api::{ErrorCode, LockRequestBody};
+use ringrift_client::api::{ErrorCode, LockRequest};
 use ringrift_client::user_namespace::identifies_user;
 use ringrift_proto::locks::{LockCommand, MAX_ATTEMPT};
 use ringrift_wire::{Caller, LockOp, LockResult, UserName};
@@ -55,8 +55,8 @@ impl Server {
     ) -> Result<HttpResponse, HttpResponse> {
         let shared = &self.shared;
         let lock = parse_name(parts.uri.path().strip_prefix(PATH_PREFIX))?;
-        let LockRequestBody { request, late, evidence, .. } = operator::parse(body)?;
-        let attempt = match request.base.attempt {
+        let request: LockRequest = operator::parse(body)?;
+        let attempt = match request.attempt {
             Some(attempt) => attempt,
             None => self.new_attempt_id()?,
         };
@@ -71,8 +71,7 @@ impl Server {
             None
         };
         let command = request::command(lock, attempt, &request, caller, (shared.wall_clock)())?;
-        let command = LockCommand { is_late: late, ..command };
-        let command = service::describe(command, &request, evidence, shared.info.node)?;
+        let command = service::describe(command, &request, shared.info.node)?;
         if matches!(command.op, LockOp::Handover { .. }) {
             self.require(self.identify(parts, client, Access::Admin).await, Access::Admin)?;
         }

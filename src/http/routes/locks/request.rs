@@ -1,7 +1,7 @@
 //! Validates the body of `POST /locks/NAME` and translates it into a command.
 
 use core::time::Duration;
-use ringrift_client::api::ExtendedLockRequest;
+use ringrift_client::api::LockRequest;
 use ringrift_proto::locks::{DEFAULT_GRACE, LockCommand, MAX_ATTEMPT, MAX_TTL, MAX_WAIT, MIN_TTL};
 use ringrift_proto::time::{Instant, millis_u32, millis_u64};
 use ringrift_wire::{Caller, Invocation, LockName, LockOp, Outcome, Report, Ttl, UserName};
@@ -29,8 +29,8 @@ pub(super) fn parse_name(name: Option<&str>) -> Result<LockName, HttpResponse> {
 }
 
 /// Returns whether the request invokes a job or reports an outcome, and so needs a caller.
-pub(super) const fn concerns_job(request: &ExtendedLockRequest) -> bool {
-    request.base.once_within_seconds.is_some() || request.base.done || request.outcome.is_some()
+pub(super) const fn concerns_job(request: &LockRequest) -> bool {
+    request.once_within_seconds.is_some() || request.done || request.outcome.is_some()
 }
 
 /// Translates a request that arrived at `now`.
@@ -40,7 +40,7 @@ pub(super) const fn concerns_job(request: &ExtendedLockRequest) -> bool {
 pub(super) fn command(
     lock: LockName,
     attempt: u64,
-    request: &ExtendedLockRequest,
+    request: &LockRequest,
     caller: Option<Caller>,
     now: SystemTime,
 ) -> Result<LockCommand, HttpResponse> {
@@ -55,10 +55,19 @@ pub(super) fn command(
     let user = caller.map_or(UserName::ANONYMOUS, |caller| caller.user);
     let op = operation(request, user, now).map_err(HttpResponse::bad_request)?;
     let term = match op {
-        LockOp::Renew { .. } => request.base.term,
+        LockOp::Renew { .. } => request.term,
         _ => None,
     };
-    Ok(LockCommand { lock, attempt, term, op, timeout, caller, candidate: None, is_late: false })
+    Ok(LockCommand {
+        lock,
+        attempt,
+        term,
+        op,
+        timeout,
+        caller,
+        candidate: None,
+        is_late: request.late,
+    })
 }
 
 /// Returns the series and the invocation of an acquisition that arrived at `now`, if it takes part
@@ -68,7 +77,7 @@ pub(super) fn command(
 /// Returns a 400 response if the digest is invalid.
 pub(super) fn series(
     command: &LockCommand,
-    request: &ExtendedLockRequest,
+    request: &LockRequest,
     now: Instant,
 ) -> Result<Option<(SeriesKey, invocations::Invocation)>, HttpResponse> {
     let Some(digest) = &request.command_digest else { return Ok(None) };
@@ -101,20 +110,15 @@ pub(super) fn max_wait(command: &LockCommand) -> Duration {
     }
 }
 
-fn operation(
-    request: &ExtendedLockRequest,
-    user: UserName,
-    now: SystemTime,
-) -> Result<LockOp, String> {
-    let base = &request.base;
-    // In the released API, `ended` means "release the lock", and `done` means "the job has
+fn operation(request: &LockRequest, user: UserName, now: SystemTime) -> Result<LockOp, String> {
+    // In the API, `ended` means "release the lock", and `done` means "the job has
     // finished".
-    if base.ended {
+    if request.ended {
         return Ok(LockOp::Release { report: report(request)? });
     }
 
-    if let Some(token) = base.token {
-        if base.term.is_none() {
+    if let Some(token) = request.token {
+        if request.term.is_none() {
             return Err("`token` requires the `term` of the previous response".to_owned());
         }
         return Ok(LockOp::Renew {
@@ -129,7 +133,7 @@ fn operation(
     if request.outcome.is_some() || request.exit_status.is_some() {
         return Err("`outcome` and `exit_status` require `token` or `ended`".to_owned());
     }
-    if let Some(to) = &base.move_to {
+    if let Some(to) = &request.move_to {
         return Ok(LockOp::Handover {
             to: to.parse().map_err(|error| format!("`move_to`: {error}"))?,
         });
@@ -138,19 +142,19 @@ fn operation(
     let wait_limit =
         if request.timeout_seconds.is_some() { MAX_WAIT } else { MAX_WAIT_WITHOUT_TIMEOUT };
     let wait =
-        parse_seconds("wait_seconds", base.wait_seconds)?.unwrap_or_default().min(wait_limit);
-    let waited = parse_seconds("waited_seconds", base.waited_seconds)?.unwrap_or_default();
+        parse_seconds("wait_seconds", request.wait_seconds)?.unwrap_or_default().min(wait_limit);
+    let waited = parse_seconds("waited_seconds", request.waited_seconds)?.unwrap_or_default();
     let invoked_at = now.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(waited);
     Ok(LockOp::Acquire {
         ttl: ttl(request)?.unwrap_or(Ttl::Auto { grace_ms: millis_u32(DEFAULT_GRACE) }),
-        rank: base.rank,
+        rank: request.rank,
         waited_ms: millis_u64(waited),
         wait_ms: millis_u32(wait),
         job: invocation(request, user, invoked_at)?,
     })
 }
 
-fn ttl(request: &ExtendedLockRequest) -> Result<Option<Ttl>, String> {
+fn ttl(request: &LockRequest) -> Result<Option<Ttl>, String> {
     let min = MIN_TTL.as_secs_f64();
     let max = MAX_TTL.as_secs_f64();
     if let Some(seconds) = request.ttl_seconds
@@ -175,13 +179,12 @@ fn ttl(request: &ExtendedLockRequest) -> Result<Option<Ttl>, String> {
 /// Returns the job that the request guards, if any. `due_unix` defaults to `invoked_at`, the Unix
 /// time at which the client began to wait.
 fn invocation(
-    request: &ExtendedLockRequest,
+    request: &LockRequest,
     user: UserName,
     invoked_at: Duration,
 ) -> Result<Option<Invocation>, String> {
     let due = parse_seconds("due_unix", request.due_unix)?;
-    let Some(dedup_window) =
-        parse_seconds("once_within_seconds", request.base.once_within_seconds)?
+    let Some(dedup_window) = parse_seconds("once_within_seconds", request.once_within_seconds)?
     else {
         if due.is_some() || request.force || request.no_retry {
             return Err(
@@ -200,13 +203,13 @@ fn invocation(
     }))
 }
 
-fn report(request: &ExtendedLockRequest) -> Result<Option<Report>, String> {
+fn report(request: &LockRequest) -> Result<Option<Report>, String> {
     let outcome = match &request.outcome {
         Some(name) => [Outcome::Finished, Outcome::Interrupted, Outcome::NotStarted]
             .into_iter()
             .find(|outcome| outcome.as_str() == name)
             .ok_or("`outcome` must be `finished`, `interrupted` or `not_started`")?,
-        None if request.base.done => Outcome::Finished,
+        None if request.done => Outcome::Finished,
         None if request.exit_status.is_some() => {
             return Err("`exit_status` requires `outcome` or `done`".to_owned());
         }
@@ -215,8 +218,8 @@ fn report(request: &ExtendedLockRequest) -> Result<Option<Report>, String> {
     Ok(Some(Report { outcome, exit_status: request.exit_status, duration_ms: worked_ms(request)? }))
 }
 
-fn worked_ms(request: &ExtendedLockRequest) -> Result<u64, String> {
-    Ok(parse_seconds("worked_seconds", request.base.worked_seconds)?.map_or(0, millis_u64))
+fn worked_ms(request: &LockRequest) -> Result<u64, String> {
+    Ok(parse_seconds("worked_seconds", request.worked_seconds)?.map_or(0, millis_u64))
 }
 
 pub(super) fn parse_seconds(field: &str, seconds: Option<f64>) -> Result<Option<Duration>, String> {
@@ -233,10 +236,9 @@ mod tests {
     use crate::http::routes::operator;
 
     fn parse(body: &str) -> Result<LockCommand, HttpResponse> {
-        let request: ExtendedLockRequest = operator::parse(body.as_bytes())?;
+        let request: LockRequest = operator::parse(body.as_bytes())?;
         let now = UNIX_EPOCH + Duration::from_secs(1_000);
-        let command =
-            command(LockName::ANY, request.base.attempt.unwrap_or(1), &request, None, now)?;
+        let command = command(LockName::ANY, request.attempt.unwrap_or(1), &request, None, now)?;
         series(&command, &request, Instant::ZERO).map(|_| command)
     }
 

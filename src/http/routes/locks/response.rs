@@ -1,7 +1,7 @@
 //! Translates the leader's result into the response to `POST /locks/NAME`.
 
 use hyper::StatusCode;
-use ringrift_client::api::{ErrorCode, ExtendedLockResponse, JobRun, LockResponse, LockState};
+use ringrift_client::api::{ErrorCode, JobRun, LockResponse, LockState};
 use ringrift_proto::locks::LockCommand;
 use ringrift_proto::node::Refused;
 use ringrift_wire::{Limit, LockName, LockOp, LockResult, NodeId, Run};
@@ -18,9 +18,13 @@ pub(super) fn from_result(
     result: Option<LockResult>,
 ) -> HttpResponse {
     let LockCommand { lock, attempt, op, .. } = *command;
-    let mut body = ExtendedLockResponse::default();
-    body.base = LockResponse { lock: lock.to_string(), attempt, term, ..LockResponse::default() };
-    body.is_service = command.candidate.is_some();
+    let mut body = LockResponse {
+        lock: lock.to_string(),
+        attempt,
+        term,
+        is_service: command.candidate.is_some(),
+        ..LockResponse::default()
+    };
 
     if let LockOp::Handover { to } = op {
         return match move_refusal(lock, to, result) {
@@ -30,16 +34,16 @@ pub(super) fn from_result(
     }
 
     let Some(result) = result else {
-        LockState::NewLeader.as_str().clone_into(&mut body.base.state);
+        LockState::NewLeader.as_str().clone_into(&mut body.state);
         return HttpResponse::json(StatusCode::OK, &body);
     };
 
     let (state, refusal) = classify(lock, &result);
-    state.as_str().clone_into(&mut body.base.state);
+    state.as_str().clone_into(&mut body.state);
     add_details(&mut body, result);
     if let Some(refusal) = &refusal {
-        body.base.error_code = Some(refusal.code().to_owned());
-        body.base.error = Some(refusal.to_string());
+        body.error_code = Some(refusal.code().to_owned());
+        body.error = Some(refusal.to_string());
     }
 
     let is_conflict = refusal.is_some() && state != LockState::Done;
@@ -87,21 +91,21 @@ fn classify(lock: LockName, result: &LockResult) -> (LockState, Option<Refused>)
 }
 
 /// Fills in the fields that only some results have.
-fn add_details(body: &mut ExtendedLockResponse, result: LockResult) {
+fn add_details(body: &mut LockResponse, result: LockResult) {
     match result {
         LockResult::Granted { token, valid_ms, ttl_ms, yields, .. } => {
-            body.base.token = Some(token);
-            body.base.seconds_left = Some(seconds(valid_ms.into()));
-            body.base.yields = yields;
+            body.token = Some(token);
+            body.seconds_left = Some(seconds(valid_ms.into()));
+            body.yields = yields;
             body.ttl_seconds = Some(seconds(ttl_ms.into()));
         }
         LockResult::Held { by, token, since_ms, .. } => {
-            body.base.token = Some(token);
-            body.base.holder = Some(by.to_string());
-            body.base.since_seconds = Some(seconds(since_ms));
+            body.token = Some(token);
+            body.holder = Some(by.to_string());
+            body.since_seconds = Some(seconds(since_ms));
         }
         LockResult::Unsettled { for_ms } | LockResult::Quarantined { for_ms } => {
-            body.base.seconds_left = Some(seconds(for_ms.into()));
+            body.seconds_left = Some(seconds(for_ms.into()));
         }
         LockResult::Done { run, repeated } => {
             body.run = run.as_deref().map(job_run);

@@ -1,6 +1,6 @@
 //! Translates the `service` and `evidence` objects of a lock request.
 
-use ringrift_client::api::{self, ExtendedLockRequest, ServiceReport};
+use ringrift_client::api::{self, LockRequest, ServiceReport};
 use ringrift_proto::locks::LockCommand;
 use ringrift_proto::time::millis_u32;
 use ringrift_wire::{
@@ -17,19 +17,18 @@ use crate::state::services::UNLISTED;
 /// Returns a 400 response that names the invalid field.
 pub(super) fn describe(
     command: LockCommand,
-    request: &ExtendedLockRequest,
-    evidence: Option<api::Evidence>,
+    request: &LockRequest,
     me: NodeId,
 ) -> Result<LockCommand, HttpResponse> {
     let Some(service) = &request.service else { return Ok(command) };
     if concerns_job(request) {
         return Err(HttpResponse::bad_request("`service` cannot be combined with a job"));
     }
-    if request.base.rank != 0 && !service.prefer.is_empty() {
+    if request.rank != 0 && !service.prefer.is_empty() {
         return Err(HttpResponse::bad_request("`service.prefer` cannot be combined with `rank`"));
     }
 
-    let candidate = candidate(service, evidence, me).map_err(HttpResponse::bad_request)?;
+    let candidate = candidate(service, request.evidence, me).map_err(HttpResponse::bad_request)?;
     Ok(LockCommand { candidate: Some(candidate), ..command })
 }
 
@@ -103,9 +102,9 @@ mod tests {
     use std::time::UNIX_EPOCH;
 
     fn parse(body: &str) -> Result<LockCommand, HttpResponse> {
-        let request: ExtendedLockRequest = operator::parse(body.as_bytes())?;
+        let request: LockRequest = operator::parse(body.as_bytes())?;
         let command = command(LockName::ANY, 1, &request, None, UNIX_EPOCH)?;
-        describe(command, &request, None, "b".parse().unwrap())
+        describe(command, &request, "b".parse().unwrap())
     }
 
     #[test]

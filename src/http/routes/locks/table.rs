@@ -2,9 +2,7 @@
 
 use core::time::Duration;
 use hyper::{StatusCode, Uri};
-use ringrift_client::api::{
-    ExtendedLockInfo, ExtendedLocksResponse, JobInfo, JobRun, JobsResponse, LockInfo, MemberState,
-};
+use ringrift_client::api::{JobInfo, JobRun, JobsResponse, LockInfo, LocksResponse, MemberState};
 use ringrift_proto::locks::{Job, LockCommand};
 use ringrift_proto::node::status::{Health, LockStatus, LockTableStatus};
 use ringrift_wire::{JobKey, LockName, LockOp, NodeId, Outcome, Run};
@@ -71,7 +69,7 @@ impl Shared {
     pub(super) async fn lock_table(
         &self,
         is_forwarded: bool,
-    ) -> Result<ExtendedLocksResponse, Unavailable> {
+    ) -> Result<LocksResponse, Unavailable> {
         self.leader_view("/locks", is_forwarded, locks_view).await
     }
 
@@ -153,14 +151,10 @@ fn no_leader(context: &RequestContext<'_>) -> Unavailable {
 
 /// Returns the locks that are held, if this node leads.
 pub(in crate::http) fn held_locks(context: &RequestContext<'_>) -> Vec<LockInfo> {
-    unexpired_locks(context).map(|held| lock_info(context, held)).collect()
-}
-
-fn unexpired_locks<'a>(
-    context: &RequestContext<'a>,
-) -> impl Iterator<Item = &'a LockStatus> + use<'a> {
     let view = context.view;
-    view.status.locks.iter().filter(move |held| view.is_leader && view.now < held.expires)
+    let unexpired =
+        view.status.locks.iter().filter(|held| view.is_leader && view.now < held.expires);
+    unexpired.map(|held| lock_info(context, held)).collect()
 }
 
 fn lock_info(context: &RequestContext<'_>, held: &LockStatus) -> LockInfo {
@@ -172,6 +166,10 @@ fn lock_info(context: &RequestContext<'_>, held: &LockStatus) -> LockInfo {
         seconds_left: context.seconds_until(held.expires),
         done: held.job_finished,
         waiting: names(held.waiting.iter().copied()),
+        ttl_seconds: Some(held.ttl.as_secs_f64()),
+        renewed_seconds: Some(context.seconds_since(held.renewed_at)),
+        holder_state: Some(node_state(context, held.grant.node).to_owned()),
+        holder_removed: held.holder_removed,
     }
 }
 
@@ -190,28 +188,19 @@ fn node_state(context: &RequestContext<'_>, node: NodeId) -> &'static str {
     }
 }
 
-fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
+fn locks_view(context: &RequestContext<'_>) -> Option<LocksResponse> {
     let table = context.view.lock_table()?;
     let LockTableStatus { settling_until, quarantined_until, .. } = *table;
 
-    let mut view = ExtendedLocksResponse::default();
-    view.leader_id = context.node_id();
-    view.term = context.view.leader_term?;
-    view.locks = unexpired_locks(context).map(|held| extended_lock_info(context, held)).collect();
-    view.settling_seconds = settling_until.map(|until| context.seconds_until(until));
-    view.quarantine_seconds = quarantined_until.map(|until| context.seconds_until(until));
-    view.quarantine_cause = table.quarantine_cause.as_ref().map(ToString::to_string);
-    view.services = services::describe_all(context)?;
-    Some(view)
-}
-
-fn extended_lock_info(context: &RequestContext<'_>, held: &LockStatus) -> ExtendedLockInfo {
-    let mut info = ExtendedLockInfo::from(lock_info(context, held));
-    info.ttl_seconds = Some(held.ttl.as_secs_f64());
-    info.renewed_seconds = Some(context.seconds_since(held.renewed_at));
-    info.holder_state = Some(node_state(context, held.grant.node).to_owned());
-    info.holder_removed = held.holder_removed;
-    info
+    Some(LocksResponse {
+        leader_id: context.node_id(),
+        term: context.view.leader_term?,
+        locks: held_locks(context),
+        settling_seconds: settling_until.map(|until| context.seconds_until(until)),
+        quarantine_seconds: quarantined_until.map(|until| context.seconds_until(until)),
+        quarantine_cause: table.quarantine_cause.as_ref().map(ToString::to_string),
+        services: services::describe_all(context)?,
+    })
 }
 
 fn jobs_view(context: &RequestContext<'_>, name: Option<LockName>) -> Option<JobsResponse> {

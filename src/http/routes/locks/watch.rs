@@ -113,13 +113,13 @@ impl Shared {
 
         // Fall back to reading the lock table. A leader ignores lock requests from a host that it does not trust.
         let table = self.lock_table(false).await?;
-        let Some(info) = table.locks.iter().find(|info| info.base.lock == lock.as_str()) else {
+        let Some(info) = table.locks.iter().find(|info| info.lock == lock.as_str()) else {
             return Err(Unavailable::NoHolder(lock));
         };
         Ok(Holder {
-            node: info.base.holder.parse().map_err(|_| Unavailable::NoHolder(lock))?,
-            token: info.base.token,
-            remaining: Duration::try_from_secs_f64(info.base.seconds_left).unwrap_or_default(),
+            node: info.holder.parse().map_err(|_| Unavailable::NoHolder(lock))?,
+            token: info.token,
+            remaining: Duration::try_from_secs_f64(info.seconds_left).unwrap_or_default(),
         })
     }
 

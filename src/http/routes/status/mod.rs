@@ -15,7 +15,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::{locks, summary};
-use crate::compat::http::fields::{self, LegacyStatusFields};
+use crate::compat::http::fields;
 use crate::diagnosis;
 use crate::http::context::{RequestContext, name, names, seconds};
 use crate::http::response::HttpResponse;
@@ -28,8 +28,6 @@ use crate::state::verdicts::Verdicts;
 struct StatusBody<'a> {
     #[serde(flatten)]
     status: &'a StatusResponse,
-    #[serde(flatten)]
-    legacy: LegacyStatusFields<'a>,
     /// The state of the work in the whole cluster; `None` while it is not known.
     summary: Option<Summary>,
     verdicts: Verdicts,
@@ -59,7 +57,6 @@ pub(crate) fn page(
         lease_memory: lease_memory.as_str(),
         lease_memory_reason,
         status: &status,
-        legacy: LegacyStatusFields::new(&status),
         verdicts: Verdicts::new(context, &status, summary.as_ref()),
         summary,
         http: info.config.http.access_keys(),
