@@ -35,7 +35,7 @@ pub(super) enum ProblemKind {
 }
 
 impl ConfigError {
-    pub(super) fn new(
+    pub(crate) fn new(
         key: impl Into<String>,
         at: Option<Position>,
         problem: impl Into<String>,

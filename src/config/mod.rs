@@ -18,7 +18,7 @@
 //! | `identity.rs`, `local.rs`, `local_addrs.rs` | the local node's name, `node.json` and IP addresses |
 //! | `shared_range.rs` | whether an address in 100.64.0.0/10 is on a LAN or on a tailnet |
 //! | `member_options.rs` | `member.json`: the local node's labels, and whether it is non-voting |
-//! | `token.rs`, `trust.rs`, `programs.rs` | API tokens, and checks that hooks are trusted and executable |
+//! | `token.rs`, `programs.rs` | API tokens, and checks that hooks are executable |
 //! | `service_account.rs` | the service's user and state directory |
 //! | `params.rs`, `settings.rs` | protocol parameters, and digests for comparing configurations between nodes |
 //! | `yaml.rs`, `serialize.rs`, `generate.rs`, `loopback.rs` | serialization, the files that `setup` generates, and single-machine clusters |
@@ -74,7 +74,6 @@ pub mod settings;
 pub mod shared_range;
 mod standbys;
 pub mod token;
-mod trust;
 mod virtual_ip;
 mod watch;
 pub mod yaml;
@@ -114,9 +113,9 @@ pub use ringrift_client::text;
 pub use ringrift_proto::tailscale::in_tailscale_range;
 pub use scheduling::Scheduling;
 pub use schema::{documented_keys, known_keys};
+pub(crate) use service_account::users_in;
 pub use service_account::{SERVICE_USER, STATE_DIRECTORY, uid_and_gid};
 pub use shared_range::is_tailscale;
-pub use trust::may_run_hooks;
 pub use virtual_ip::{ignores_virtual_ip, parse_virtual_ip, tailnet_virtual_ip_error};
 pub use watch::{FileState, FileWatch};
 

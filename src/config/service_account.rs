@@ -24,7 +24,7 @@ pub fn uid_and_gid(user: &str) -> io::Result<(u32, u32)> {
 }
 
 /// Parses `/etc/passwd` into names, UIDs and primary GIDs.
-pub(super) fn users_in(text: &str) -> impl Iterator<Item = (&str, u32, u32)> {
+pub(crate) fn users_in(text: &str) -> impl Iterator<Item = (&str, u32, u32)> {
     text.lines().filter_map(|line| {
         let mut fields = line.split(':');
         let name = fields.next()?;

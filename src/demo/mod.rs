@@ -22,6 +22,7 @@ use crate::config::{self, Address, Config, Env, Layout};
 use crate::exit::{Exit, Failure, Signals};
 use crate::net::ports::{self, BindError};
 use crate::node_client::block_on;
+use crate::startup::trust;
 use crate::system::entropy;
 use crate::terminal::ColorMode;
 
@@ -49,7 +50,7 @@ pub fn run(
         None if work.is_empty() => config::loopback()?,
         None => config::loopback_for_work()?,
     };
-    config::may_run_hooks(&loaded.config, config_file, &Env::default())?;
+    trust::may_run_hooks(&loaded.config, config_file, &Env::default())?;
     for warning in &loaded.warnings {
         eprintln!("warning: {warning}");
     }

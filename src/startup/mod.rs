@@ -9,6 +9,7 @@
 //! | `node` | starts a node, for `run` and `exec` |
 //! | `preflight` | finds the errors that prevent a start |
 //! | `role` | validates the node's role: ordinary, witness or non-voting |
+//! | `trust` | checks that no other user could have written the hooks |
 
 pub mod check;
 pub mod join;
@@ -16,3 +17,4 @@ pub mod labels;
 pub mod node;
 pub mod preflight;
 pub mod role;
+pub mod trust;

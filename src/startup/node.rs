@@ -8,7 +8,7 @@ use tracing::{debug, info, warn};
 
 use super::join::JoinSettings;
 use super::role::{self, Role, RoleError};
-use super::{labels, preflight};
+use super::{labels, preflight, trust};
 use crate::compat::log_targets;
 use crate::config::identity::IdentityError;
 use crate::config::member_options::MemberOptions;
@@ -154,7 +154,7 @@ impl NodeOptions<'_> {
 
     /// Fails if the hooks cannot be trusted, or this machine lacks something that the node needs.
     fn check_machine(&self, config: &Config, me: NodeId, env: &Env) -> Result<(), Failure> {
-        config::may_run_hooks(config, self.config, env)?;
+        trust::may_run_hooks(config, self.config, env)?;
         let errors = preflight::startup_errors(config, Some(me), env);
         if !errors.is_empty() {
             return Err(Failure::usage(errors.join("; ")));

@@ -15,9 +15,8 @@ use std::path::Path;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::process::geteuid;
 
-use super::error::{ConfigError, ConfigErrors};
-use super::service_account::users_in;
-use super::{Config, Env, Probe};
+use crate::config::error::ConfigError;
+use crate::config::{Config, ConfigErrors, Env, Probe, users_in};
 
 /// Checks that the hooks and the health command of `config`, if any, are safe to run. `flag` is the
 /// value of `--config`.
