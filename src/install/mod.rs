@@ -10,10 +10,8 @@
 //! | `sandbox` | tests the access to files as the service would have it |
 //! | `staged_file` | writes a file under a temporary name, and puts it in place |
 //! | `durable` | syncs the directories that have changed |
-//! | `account` | looks up users and groups |
 //! | `quoting` | quotes text for a unit file |
 
-mod account;
 mod command_line;
 mod durable;
 mod launch;

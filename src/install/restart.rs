@@ -12,11 +12,11 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use super::command_line;
 use super::launch::{self, ProgramCheck};
 use super::sandbox::Sandbox;
 use super::setup::service::property;
 use super::setup::{environment_file, work};
-use super::{account, command_line};
 use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, Env, SEARCH_PATHS, STATE_DIRECTORY};
 use crate::exit::Failure;
@@ -25,6 +25,7 @@ use crate::net::encryption::keyring::{Keyring, KeyringError};
 use crate::net::ports::{self, Transport};
 use crate::startup::{labels, preflight};
 use crate::store::{self, StoreError};
+use crate::system::accounts;
 
 /// The systemd service of this machine.
 #[derive(Default)]
@@ -266,7 +267,7 @@ impl Service {
 /// Reports the service's user if that account does not exist.
 pub(super) fn missing_user_error() -> Option<String> {
     let user = property("User");
-    if user.is_empty() || !account::is_missing(&user) || property("DynamicUser") == "yes" {
+    if user.is_empty() || !accounts::is_missing(&user) || property("DynamicUser") == "yes" {
         return None;
     }
     let remedy = match work::DropIn::installed() {

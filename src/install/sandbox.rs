@@ -14,9 +14,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use super::account::{find_group, find_user, groups_of};
 use crate::config::programs::locate;
 use crate::config::{SERVICE_USER, STATE_DIRECTORY};
+use crate::system::accounts::{find_group, find_user, groups_of};
 
 /// The settings that hide directories from a service.
 const HIDING_SETTINGS: [(&str, [&str; 2]); 2] =

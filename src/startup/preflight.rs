@@ -11,6 +11,7 @@ use crate::config::{self, Bind, Config, Env, Host, in_tailscale_range, is_privat
 use crate::driver::key_reload::read_keyring;
 use crate::net::ports;
 use crate::store;
+use crate::system::accounts::LocalAccounts;
 
 const REVERT_HINT: &str = ". If `systemctl revert` has deleted the saved user and command, restore \
     them with `sudo ringrift-p2p setup --user NAME -- COMMAND`";
@@ -63,7 +64,7 @@ fn clone_error(config: &Config, me: NodeId) -> Option<String> {
 /// Returns whether this thread runs as the service's own account, on a machine that `setup` manages.
 fn may_have_lost_its_user(config: &Config) -> bool {
     let own_uid = rustix::process::geteuid().as_raw();
-    config::uid_and_gid(config::SERVICE_USER).is_ok_and(|(uid, _)| uid == own_uid)
+    LocalAccounts::read().service_uid() == Some(own_uid)
         && config.path.as_ref().is_some_and(|path| path.with_file_name("made-by-setup").exists())
 }
 

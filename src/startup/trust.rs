@@ -16,7 +16,8 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::process::geteuid;
 
 use crate::config::error::ConfigError;
-use crate::config::{Config, ConfigErrors, Env, Probe, users_in};
+use crate::config::{Config, ConfigErrors, Env, Probe};
+use crate::system::accounts::LocalAccounts;
 
 /// Checks that the hooks and the health command of `config`, if any, are safe to run. `flag` is the
 /// value of `--config`.
@@ -73,8 +74,7 @@ fn check_owners(path: &Path, own_uid: u32) -> Result<(), Untrusted> {
 
 /// Checks that `path` and its parent directories are writable only by their owners.
 fn check_permissions(path: &Path, own_uid: u32) -> Result<(), Untrusted> {
-    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
+    let accounts = LocalAccounts::read();
 
     // If the path is a symlink, check the parent directories of both the link and its target.
     let ends = [std::path::absolute(path), fs::canonicalize(path)];
@@ -93,7 +93,7 @@ fn check_permissions(path: &Path, own_uid: u32) -> Result<(), Untrusted> {
         }
 
         let group = metadata.gid();
-        if !is_private(group, &[0, own_uid, metadata.uid()], &users, &groups) {
+        if !accounts.is_private_group(group, &[0, own_uid, metadata.uid()]) {
             return Err(Untrusted {
                 cause: format!("{path} is writable by group {group}"),
                 remedy: format!("run `chmod g-w {path}`"),
@@ -110,28 +110,6 @@ fn is_safe(path: &Path, metadata: &Metadata) -> bool {
     metadata.mode() & 0o022 == 0
         || (metadata.is_dir() && metadata.mode() & STICKY != 0)
         || statvfs(path).is_ok_and(|mounted| mounted.f_flag.contains(StatVfsMountFlags::RDONLY))
-}
-
-/// Returns whether all members of `group` are `trusted` users. A group that is not in `/etc/group`
-/// is assumed to be the private group of the user with the same ID.
-fn is_private(group: u32, trusted: &[u32], users: &str, groups: &str) -> bool {
-    let Some(members) = listed_members(group, groups) else { return trusted.contains(&group) };
-    users_in(users)
-        .filter(|(name, _, gid)| *gid == group || members.contains(name))
-        .all(|(_, uid, _)| trusted.contains(&uid))
-}
-
-/// Returns the users that `/etc/group` lists for `group`, or `None` if it has no such group.
-fn listed_members(group: u32, groups: &str) -> Option<Vec<&str>> {
-    for line in groups.lines() {
-        let mut fields = line.split(':');
-        if let Some(gid) = fields.nth(2)
-            && gid.parse() == Ok(group)
-        {
-            return Some(fields.next().unwrap_or_default().split(',').collect());
-        }
-    }
-    None
 }
 
 #[cfg(test)]
@@ -197,9 +175,7 @@ mod tests {
     fn group_writable_hooks_need_a_private_group() {
         let fixture = Fixture::new([0o775, 0o775, 0o664], HOOKS);
         let metadata = fs::metadata(fixture.0.path()).unwrap();
-        let [users, groups] =
-            ["/etc/passwd", "/etc/group"].map(|path| fs::read_to_string(path).unwrap_or_default());
-        let expected = is_private(metadata.gid(), &[0, metadata.uid()], &users, &groups);
+        let expected = LocalAccounts::read().is_private_group(metadata.gid(), &[0, metadata.uid()]);
         assert_eq!(fixture.check().is_ok(), expected, "{:?}", fixture.check());
     }
 
@@ -211,16 +187,5 @@ mod tests {
         fs::remove_file(&path).unwrap();
         std::os::unix::fs::symlink(target.0.path().join("outer/inner/file"), &path).unwrap();
         assert!(link.check().unwrap_err().contains("chmod o-w"));
-    }
-
-    #[test]
-    fn private_group_has_only_trusted_members() {
-        let users = "root:x:0:0::/:\nann:x:1000:1000::/:\nbob:x:1001:100::/:\ncy:x:1002:100::/:\n";
-        let groups = "root:x:0:\nusers:x:100:\nann:x:1000:\nops:x:1005:ann,bob\nann2:x:1006:ann\n";
-        let private = |group| is_private(group, &[0, 1000], users, groups);
-        assert!(private(0) && private(1000) && private(1006));
-        assert!(!private(100) && !private(1005));
-        assert!(!private(5000), "an unlisted group that is not the user's own");
-        assert!(is_private(5000, &[0, 5000], users, groups));
     }
 }

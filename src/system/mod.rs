@@ -1,5 +1,7 @@
-//! Operating system services: clocks, randomness, scheduling, safe file access, IPC framing and systemd.
+//! Operating system services: accounts, clocks, randomness, scheduling, safe file access, IPC framing
+//! and systemd.
 
+pub(crate) mod accounts;
 pub mod clock;
 pub mod entropy;
 pub(crate) mod entry;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::time::{Instant, timeout};
 
-use super::accounts::{self, LOOKUP_TIMEOUT};
+use crate::system::accounts::{self, LOOKUP_TIMEOUT};
 use crate::system::user_name::recorded_name;
 
 const CACHE_TTL: Duration = Duration::from_secs(10);

@@ -15,10 +15,9 @@
 //!
 //! An admin token that is configured but empty gives the levels of the column "both".
 //!
-//! `peer` identifies the other end of a connection, `accounts` looks up local users and groups, and
-//! `logins` names the user of a job. `guard` rejects requests that a foreign web page has caused.
+//! `peer` identifies the other end of a connection, and `logins` names the user of a job.
+//! `guard` rejects requests that a foreign web page has caused.
 
-mod accounts;
 pub(super) mod guard;
 pub(super) mod logins;
 pub(super) mod peer;

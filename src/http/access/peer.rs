@@ -6,8 +6,8 @@ use nix::unistd::Uid;
 use ringrift_client::user_namespace::identifies_user;
 use tokio::time::timeout;
 
-use super::accounts::{self, LOOKUP_TIMEOUT};
 use crate::http::server::socket::Socket;
+use crate::system::accounts::{self, LOOKUP_TIMEOUT};
 
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

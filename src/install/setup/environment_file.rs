@@ -12,7 +12,7 @@ use super::layout::is_read_only;
 use super::steps::Step;
 use crate::config::scalar::strip_quotes;
 use crate::config::token;
-use crate::install::account::uid_and_gid;
+use crate::system::accounts::uid_and_gid;
 use crate::system::entry::Entry;
 
 pub const PATH: &str = "/etc/default/ringrift-p2p";

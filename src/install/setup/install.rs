@@ -12,8 +12,8 @@ use super::service::property;
 use super::steps::{DesiredFile, Step, checksum, command};
 use crate::config::{ADMIN_GROUP, SERVICE_USER};
 use crate::exit::Failure;
-use crate::install::account::{find_group, uid_and_gid};
 use crate::install::staged_file::StagedFile;
+use crate::system::accounts::{LocalAccounts, find_group, uid_and_gid};
 use crate::system::entry::{Entry, set_directory_mode};
 
 const UNIT: &str = include_str!("../../../config/systemd/ringrift-p2p.service");
@@ -133,8 +133,7 @@ fn upgrade(path: &Path, bytes: Vec<u8>, mode: u32) -> Step {
 }
 
 pub(super) fn has_admin_group() -> bool {
-    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
-    groups.lines().any(|line| line.split(':').next() == Some(ADMIN_GROUP))
+    LocalAccounts::read().has_group(ADMIN_GROUP)
 }
 
 fn add_user() -> Option<Step> {

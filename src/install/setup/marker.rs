@@ -10,7 +10,7 @@ use super::refuse;
 use super::steps::Step;
 use crate::config::STATE_DIRECTORY;
 use crate::exit::Failure;
-use crate::install::account::uid_and_gid;
+use crate::system::accounts::uid_and_gid;
 use crate::system::entry::{Entry, children, is_untrusted_link, set_owner};
 
 pub(super) struct Marker {

@@ -19,10 +19,11 @@ use super::options::SetupOptions;
 use super::steps::{Manifest, Step, command, execute, preview};
 use super::{service, work};
 use crate::config::local::LocalNode;
-use crate::config::{ADMIN_GROUP, SERVICE_USER, uid_and_gid};
+use crate::config::{ADMIN_GROUP, SERVICE_USER};
 use crate::exit::Failure;
 use crate::install::durable::sync_paths;
 use crate::install::staged_file::temporary_files;
+use crate::system::accounts::LocalAccounts;
 use crate::system::entry::Entry;
 use crate::system::lock_unit::LockUnit;
 use crate::terminal::print;
@@ -478,7 +479,7 @@ fn remove_accounts(layout: &Layout) -> Vec<Step> {
     }
 
     let mut steps = Vec::new();
-    if uid_and_gid(SERVICE_USER).is_ok() {
+    if LocalAccounts::read().service_uid().is_some() {
         steps.push(Step::new(format!("remove the user {SERVICE_USER}"), || {
             command(&["userdel", SERVICE_USER], "")?;
             // Whether `userdel` removes the user's group depends on /etc/login.defs.

@@ -18,8 +18,9 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as
 use std::path::{Path, PathBuf};
 
 use crate::config::scalar::strip_quotes;
-use crate::config::{SERVICE_USER, STATE_DIRECTORY, text, uid_and_gid};
+use crate::config::{STATE_DIRECTORY, text};
 use crate::peer::invitation::format_key_file;
+use crate::system::accounts::LocalAccounts;
 
 /// The maximum number of keys. A datagram with a foreign key costs one decryption attempt per key.
 pub const MAX_KEYS: usize = 4;
@@ -149,7 +150,7 @@ fn is_trusted_owner(owner: u32) -> bool {
     }
 
     // Root may check a file on behalf of the user who runs the service.
-    uid_and_gid(SERVICE_USER).is_ok_and(|(user, _)| user == owner)
+    LocalAccounts::read().service_uid() == Some(owner)
         || std::fs::metadata(STATE_DIRECTORY).is_ok_and(|directory| directory.uid() == owner)
 }
 

@@ -33,7 +33,7 @@ use tracing::warn;
 use super::descendants::POLL_INTERVAL;
 use crate::compat::log_targets;
 use crate::config::local_addrs::machine_has;
-use crate::config::{SERVICE_USER, uid_and_gid};
+use crate::system::accounts::LocalAccounts;
 use crate::system::clock::{Clock as _, SystemClock};
 pub use helper::Helper;
 pub use ringrift_p2p_address::EXPIRY_MARGIN;
@@ -312,7 +312,7 @@ fn may_run_helper(user: u32) -> bool {
         return true;
     }
     // The node may run as root for its hooks, while the helper runs as the service user.
-    uid_and_gid(SERVICE_USER).is_ok_and(|(service, _)| service == user) || is_unmapped(user)
+    LocalAccounts::read().service_uid() == Some(user) || is_unmapped(user)
 }
 
 /// Returns whether `user` is unmapped in this user namespace. A service with private users can

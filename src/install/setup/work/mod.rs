@@ -41,12 +41,12 @@ use super::{environment_file, refuse};
 use crate::config::programs::locate;
 use crate::config::{Config, SERVICE_USER};
 use crate::exit::Failure;
-use crate::install::account::{find_user, uid_and_gid};
 use crate::install::launch::container_warning;
 use crate::install::quoting::as_text;
 use crate::install::restart;
 use crate::install::sandbox::Sandbox;
 use crate::startup::role::Role;
+use crate::system::accounts::{find_user, uid_and_gid};
 
 /// The settings that no other drop-in may override. Overriding any other only draws a warning,
 /// because that can be deliberate.

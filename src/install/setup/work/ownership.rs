@@ -11,10 +11,10 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::config::{Config, STATE_DIRECTORY};
 use crate::exit::Failure;
-use crate::install::account::uid_and_gid;
 use crate::install::setup::layout::Layout;
 use crate::install::setup::node_files::{self, PathError};
 use crate::install::setup::steps::Step;
+use crate::system::accounts::uid_and_gid;
 use crate::system::entry::{Entry, children, is_same_mount, set_directory_mode, set_owner};
 
 /// A path that must belong to the node's user.

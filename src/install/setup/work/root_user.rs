@@ -9,8 +9,8 @@ use std::{fs, io};
 use super::ownership::{OwnedPath, below_state_directory};
 use super::refuse;
 use crate::exit::Failure;
-use crate::install::account::find_user;
 use crate::install::setup::steps::Step;
+use crate::system::accounts::find_user;
 use crate::system::entry::{Entry, is_replaceable, is_untrusted_link};
 
 pub fn is_root(user: &str) -> bool {

@@ -11,10 +11,10 @@ use std::{fs, io};
 use super::{WorkPlan, ownership, planned_settings};
 use crate::config::{Config, SERVICE_USER, STATE_DIRECTORY};
 use crate::exit::Failure;
-use crate::install::account::{find_group, find_user, uid_and_gid};
 use crate::install::setup::layout::Layout;
 use crate::install::setup::service;
 use crate::install::setup::steps::Step;
+use crate::system::accounts::{find_group, find_user, uid_and_gid};
 use crate::system::entry::{Entry, set_owner};
 
 /// Returns the steps that follow those of `work`, while the service is stopped.
