@@ -98,7 +98,7 @@ impl Service {
 
     /// Returns whether the service runs the node with `exec`, which gives the leader work.
     pub fn runs_exec(&self) -> bool {
-        // The installed unit gives the binary its legacy name.
+        // The installed unit starts the binary under the orchestrator's name.
         let names = ["ringrift-p2p", "p2p_orchestrator"];
         self.words
             .windows(2)

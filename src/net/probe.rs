@@ -6,9 +6,8 @@
 //! | echo | 0, 2, nonce (8) |
 //! | answer | 0, 3, nonce (8), flags, and with a gossip key a tag (16) |
 //!
-//! No protocol datagram starts with a zero byte. Releases before 0.8.0 reject an answer, so only a
-//! request with a marked nonce gets one. It is less than three times as long as the request, which
-//! is the limit on amplification.
+//! No protocol datagram starts with a zero byte. Only a request with a marked nonce gets an answer.
+//! That is less than three times as long as the request, which is the limit on amplification.
 
 use ringrift_proto::hash::fnv1a;
 use ringrift_proto::path_monitor::{Answer, Reply};
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn request_has_the_format_of_earlier_releases() {
+    fn request_format_is_frozen() {
         assert_eq!(Probe::Request.encode(exchange().nonce), b"\0\x01pat\xff\xff\xff\xff\xff");
     }
 

@@ -41,7 +41,7 @@ pub struct NodeOptions<'a> {
 
 /// The steps of a startup that higher layers supply, in the order in which they are called.
 pub trait Launcher {
-    /// Adapts `config` if the node is a shadow, and returns the legacy processes to compare with.
+    /// Adapts `config` if the node is a shadow, and returns the orchestrators to compare with.
     fn apply_shadow(
         &self,
         config: &mut Config,
@@ -49,8 +49,8 @@ pub trait Launcher {
         proxy: Option<&Proxy>,
     ) -> Result<Option<Vec<Endpoint>>, Failure>;
 
-    /// Returns the address to advertise, and any warnings about legacy options.
-    fn apply_legacy_options(
+    /// Returns the address to advertise, and any warnings about the orchestrator's options.
+    fn apply_orchestrator_options(
         &self,
         config: &Config,
         me: NodeId,
@@ -105,13 +105,13 @@ pub fn run(
         config::promise_file(&data_dir, me, env)
     };
 
-    let (advertise_addr, legacy_warnings) = launcher.apply_legacy_options(&config, me)?;
+    let (advertise_addr, option_warnings) = launcher.apply_orchestrator_options(&config, me)?;
     for advice in loaded.warnings.iter().filter(|warning| warning.is_advice()) {
         info!(target: log_targets::RUN, %advice, "configuration");
     }
     let mut warnings = describe_warnings(&loaded.warnings, config.path.as_deref());
     warnings.extend(preflight::access_warnings(&config, Some(me), env));
-    warnings.extend(legacy_warnings);
+    warnings.extend(option_warnings);
 
     let token = token::find(env)?;
     launcher.before_start(&config, me, &data_dir)?;

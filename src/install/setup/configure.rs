@@ -186,8 +186,8 @@ fn plan_files(
     Ok(plan)
 }
 
-/// Returns the steps that write `node.json`, and also `node-id` if a rollback to 0.2.0 would need
-/// it.
+/// Returns the steps that write `node.json`, and also `node-id` if that exists or no address
+/// identifies the machine.
 pub(super) fn local_files(
     layout: &Layout,
     manifest: &Manifest,

@@ -40,7 +40,7 @@ pub(super) const RECIPE_UNITS: &str = "/usr/local/lib/systemd/system";
 /// The name under which the binary acts as the virtual IP helper.
 const ADDRESS_HELPER: &str = "ringrift-address";
 
-/// The file that holds the node's name, which 0.2.0 also reads.
+/// The file that holds the node's name. It takes precedence over `node.json`.
 pub(super) const NODE_ID_FILE: &str = "/etc/ringrift/node-id";
 
 /// The way in which the node is started.

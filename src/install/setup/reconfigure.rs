@@ -62,8 +62,8 @@ impl Replacement {
     }
 }
 
-/// Infers the node's name from its data directory. 0.2.0 did not save the name, so after an address
-/// change this is the only record of it.
+/// Infers the node's name from its data directory. On a machine without `node.json`, this is the only
+/// record of the name after an address change.
 fn name_from_data_dir(layout: &Layout, config: &Config) -> Option<NodeId> {
     let mut with_data =
         config.hosts.keys().filter(|id| layout.data_dir(config.data_dir.as_deref(), **id).exists());
@@ -187,7 +187,7 @@ impl<'a> ExistingMachine<'a> {
             }
         };
 
-        // 0.2.0 wrote `node-id` only for an address that does not identify the machine.
+        // Without `node.json`, `node-id` exists only if the address does not identify the machine.
         let nat = Env::from_process().node_file.is_some() && !machine_has(address);
         Some(LocalNode {
             nat,

@@ -20,7 +20,7 @@ use crate::install::restart::Service;
 pub(super) enum NameAction {
     /// A file or an address already identifies the machine.
     Keep,
-    /// A saved name survives a new host name, and a rollback to a release that ignores the host name.
+    /// A saved name survives a new host name.
     Save,
     Replace,
 }

@@ -1,7 +1,7 @@
 //! The drop-in that makes the service run a command on the leader. It is also the only record of
 //! that command and its user.
 //!
-//! A rollback leaves the file in place, so it must work with the binary and the unit of 0.8.0.
+//! A rollback leaves the file in place, so it must work with the previous release's binary and unit.
 
 use std::fs;
 

@@ -318,7 +318,7 @@ fn requested_drop_in(
         }
         None => None,
     };
-    // Escaping it would not do, because 0.9.0 would misread the name after a rollback.
+    // The drop-in records the name without escapes.
     if user.as_ref().is_some_and(|name| name.contains('%')) {
         return Err(usage(
             "--user: systemd would expand the `%` in that name: choose another account",
