@@ -2,12 +2,12 @@
 
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use procfs::net::{self, TcpState};
+use procfs::process::{FDTarget, Process, all_processes};
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
-use std::fs;
 use std::io;
 use std::net::{TcpListener, UdpSocket};
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 
 use crate::config::is_private;
 use crate::config::local_addrs::source_address;
@@ -216,78 +216,39 @@ fn try_bind(transport: Transport, address: SocketAddr, dual_stack: bool) -> io::
 /// Finds the process that has bound this port, if `/proc` reveals it to the current user.
 #[must_use]
 pub fn holder(transport: Transport, address: SocketAddr) -> Option<Holder> {
-    let tables = match transport {
-        Transport::Udp => ["/proc/net/udp", "/proc/net/udp6"],
-        Transport::Tcp => ["/proc/net/tcp", "/proc/net/tcp6"],
-    };
-    let inode = tables.iter().find_map(|table| {
-        let table = fs::read_to_string(table).ok()?;
-        table.lines().skip(1).find_map(|line| conflicting_inode(line, transport, address))
-    })?;
+    let (_, inode) =
+        bound_sockets(transport).into_iter().find(|(bound, _)| overlaps(*bound, address))?;
+    let process = all_processes().ok()?.flatten().find(|process| has_socket(process, inode))?;
+    let name = process.stat().map(|stat| stat.comm).unwrap_or_default();
+    Some(Holder { pid: process.pid.cast_unsigned(), name })
+}
 
-    for entry in fs::read_dir("/proc").ok()?.flatten() {
-        let Ok(pid) = entry.file_name().to_string_lossy().parse::<u32>() else { continue };
-        if has_socket(pid, inode) {
-            let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-            return Some(Holder { pid, name: name.trim().to_owned() });
+/// Returns the address and the inode of each socket that occupies a port.
+fn bound_sockets(transport: Transport) -> Vec<(SocketAddr, u64)> {
+    match transport {
+        Transport::Udp => {
+            let sockets = [net::udp(), net::udp6()].into_iter().flatten().flatten();
+            sockets.map(|socket| (socket.local_address, socket.inode)).collect()
+        }
+        Transport::Tcp => {
+            let sockets = [net::tcp(), net::tcp6()].into_iter().flatten().flatten();
+            let listeners = sockets.filter(|socket| socket.state == TcpState::Listen);
+            listeners.map(|socket| (socket.local_address, socket.inode)).collect()
         }
     }
-    None
+}
+
+/// Returns whether a socket at `bound` prevents binding `wanted`.
+fn overlaps(bound: SocketAddr, wanted: SocketAddr) -> bool {
+    let ip = bound.ip().to_canonical();
+    bound.port() == wanted.port()
+        && (ip.is_unspecified() || wanted.ip().is_unspecified() || ip == wanted.ip())
 }
 
 /// Returns whether a process has the socket with this inode open.
-fn has_socket(pid: u32, inode: u64) -> bool {
-    let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    files.flatten().any(|file| {
-        // A socket's link reads `socket:[inode]`, and its metadata has the same inode.
-        fs::metadata(file.path()).is_ok_and(|file| file.ino() == inode)
-            && fs::read_link(file.path())
-                .is_ok_and(|link| link.to_string_lossy().starts_with("socket:"))
-    })
-}
-
-/// Parses one line of a `/proc/net` table. Returns the inode of its socket if that socket prevents
-/// binding `address`.
-fn conflicting_inode(line: &str, transport: Transport, address: SocketAddr) -> Option<u64> {
-    /// The kernel's `TCP_LISTEN` state.
-    const LISTEN: &str = "0A";
-
-    let mut fields = line.split_ascii_whitespace().skip(1);
-    let (ip, port) = fields.next()?.split_once(':')?;
-    let _peer = fields.next()?;
-    let state = fields.next()?;
-    let inode = fields.nth(5)?.parse().ok()?;
-
-    if u16::from_str_radix(port, 16).ok()? != address.port() {
-        return None;
-    }
-    if transport == Transport::Tcp && state != LISTEN {
-        return None;
-    }
-    let ip = parse_proc_ip(ip)?;
-    let overlaps = ip.is_unspecified() || address.ip().is_unspecified() || ip == address.ip();
-    overlaps.then_some(inode)
-}
-
-/// Parses an IP address from a `/proc/net` table, where it is written as hexadecimal 32-bit words
-/// in native byte order.
-fn parse_proc_ip(text: &str) -> Option<IpAddr> {
-    match text.len() {
-        8 => Some(IpAddr::from(parse_proc_word(text, 0)?)),
-        32 => {
-            let mut bytes = [0; 16];
-            for (index, chunk) in bytes.chunks_exact_mut(4).enumerate() {
-                chunk.copy_from_slice(&parse_proc_word(text, index)?);
-            }
-            Some(IpAddr::from(bytes).to_canonical())
-        }
-        _ => None,
-    }
-}
-
-fn parse_proc_word(text: &str, index: usize) -> Option<[u8; 4]> {
-    let word = u32::from_str_radix(text.get(index * 8..index * 8 + 8)?, 16).ok()?;
-    Some(word.to_ne_bytes())
+fn has_socket(process: &Process, inode: u64) -> bool {
+    let Ok(files) = process.fd() else { return false };
+    files.flatten().any(|file| matches!(file.target, FDTarget::Socket(socket) if socket == inode))
 }
 
 #[cfg(test)]
@@ -360,21 +321,26 @@ mod tests {
         assert_eq!((len, from), (1, client.local_addr().unwrap()));
     }
 
-    #[cfg(target_endian = "little")]
     #[test]
-    fn parses_proc_net_tables() {
-        let udp = "  12: 0200007F:2242 00000000:0000 07 00000000:00000000 00:00000000 00000000 \
-                   0 0 4711 2 0 0";
-        let addr = |text: &str| text.parse().unwrap();
-        let inode = |address: &str| conflicting_inode(udp, Transport::Udp, addr(address));
-        assert_eq!(inode("127.0.0.2:8770"), Some(4711));
-        assert_eq!(inode("[::]:8770"), Some(4711));
-        assert_eq!(inode("127.0.0.3:8770"), None);
-        assert_eq!(inode("127.0.0.2:8771"), None);
-        // Only a listening TCP socket conflicts.
-        assert_eq!(conflicting_inode(udp, Transport::Tcp, addr("127.0.0.2:8770")), None);
-        assert_eq!(parse_proc_ip("0000000000000000FFFF00000100007F"), Some(ip("127.0.0.1")));
-        assert_eq!(parse_proc_ip("00000000000000000000000001000000"), Some(ip("::1")));
-        assert_eq!(parse_proc_ip("01"), None);
+    fn sockets_overlap_on_the_same_port_and_address() {
+        for (bound, wanted, expected) in [
+            ("127.0.0.2:8770", "127.0.0.2:8770", true),
+            ("127.0.0.2:8770", "[::]:8770", true),
+            ("0.0.0.0:8770", "127.0.0.2:8770", true),
+            ("[::ffff:127.0.0.2]:8770", "127.0.0.2:8770", true),
+            ("127.0.0.2:8770", "127.0.0.3:8770", false),
+            ("127.0.0.2:8770", "127.0.0.2:8771", false),
+        ] {
+            let is_overlap = overlaps(bound.parse().unwrap(), wanted.parse().unwrap());
+            assert_eq!(is_overlap, expected, "{bound}, {wanted}");
+        }
+    }
+
+    #[test]
+    fn only_a_listening_tcp_socket_holds_its_port() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        assert!(holder(Transport::Tcp, listener.local_addr().unwrap()).is_some());
+        assert_eq!(holder(Transport::Tcp, client.local_addr().unwrap()), None);
     }
 }

@@ -11,6 +11,8 @@
 //! directory, which each reaper holds until all its descendants have exited.
 
 use core::time::Duration;
+use procfs::ProcResult;
+use procfs::process::Process;
 use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getpgid, getpgrp, kill_process, kill_process_group, wait,
@@ -166,27 +168,24 @@ pub(crate) async fn reap_leftovers() {
 /// Other threads wait for the children that they have spawned, so `wait(-1)` would steal their exit
 /// statuses. Of those children, only reapers leave our session, and no descendant of one can return to it.
 fn reap_exited_leftovers() {
-    let Some(own_session) = session_of("self") else { return };
+    let Some(own_session) = session_of(Process::myself()) else { return };
     let mut starting = UNNAMED_REAPERS.lock().unwrap_or_else(PoisonError::into_inner);
     starting.retain(|&pid| is_starting(pid));
 
     for child in children() {
         let is_reaper = starting.contains(&child) || has_reaper_name(child);
-        let is_adopted = session_of(&child.to_string()).is_some_and(|id| id != own_session);
+        let is_adopted =
+            session_of(Process::new(child.as_raw_pid())).is_some_and(|id| id != own_session);
         if is_adopted && !is_reaper {
             let _ = waitpid(Some(child), WaitOptions::NOHANG);
         }
     }
 }
 
-/// Returns the session ID of `/proc/PROCESS`. It is 0 if the session began outside this PID namespace,
+/// Returns the session ID of a process. It is 0 if the session began outside this PID namespace,
 /// which `getsid` in rustix cannot represent.
-fn session_of(process: &str) -> Option<u32> {
-    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    // The name is followed by the state, the parent, the process group and the session.
-    let (_, fields) = stat.rsplit_once(") ")?;
-    fields.split(' ').nth(3)?.parse().ok()
+fn session_of(process: ProcResult<Process>) -> Option<i32> {
+    Some(process.ok()?.stat().ok()?.session)
 }
 
 /// Kills all children except reapers, and waits for every child to exit. Returns whether they did

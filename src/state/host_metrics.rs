@@ -6,11 +6,12 @@
 
 use arc_swap::ArcSwap;
 use core::time::Duration;
+use procfs::{CpuTime, Current as _, CurrentSI as _, KernelStats, Meminfo};
 use ringrift_wire::KeyId;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::{fs, io, thread};
+use std::{io, thread};
 
 use super::node_info::NodeInfo;
 use crate::config::programs::{why_denied, why_not_executable};
@@ -140,18 +141,8 @@ fn disk_usage(directory: &Path) -> Option<f64> {
 }
 
 fn memory_usage() -> Option<f64> {
-    parse_meminfo(&fs::read_to_string("/proc/meminfo").ok()?)
-}
-
-fn parse_meminfo(text: &str) -> Option<f64> {
-    let total = meminfo_field(text, "MemTotal:")?;
-    let available = meminfo_field(text, "MemAvailable:")?;
-    percent(total.saturating_sub(available), total)
-}
-
-fn meminfo_field(text: &str, name: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next()?.parse().ok()
+    let memory = Meminfo::current().ok()?;
+    percent(memory.mem_total.saturating_sub(memory.mem_available?), memory.mem_total)
 }
 
 /// CPU time since boot, in clock ticks.
@@ -163,16 +154,12 @@ struct Ticks {
 
 impl Ticks {
     fn now() -> Option<Self> {
-        Self::parse(&fs::read_to_string("/proc/stat").ok()?)
-    }
-
-    /// Parses the first line of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq and
-    /// steal. Later columns are already included in user.
-    fn parse(text: &str) -> Option<Self> {
-        let line = text.lines().next()?.strip_prefix("cpu ")?;
-        let ticks: Vec<u64> = line.split_whitespace().take(8).flat_map(str::parse).collect();
-        let idle = ticks.get(3)?.saturating_add(*ticks.get(4)?);
-        Some(Self { total: ticks.iter().fold(0, |sum, tick| sum.saturating_add(*tick)), idle })
+        // Guest time is already included in `user` and `nice`.
+        let CpuTime { user, nice, system, idle, iowait, irq, softirq, steal, .. } =
+            KernelStats::current().ok()?.total;
+        let idle = idle + iowait?;
+        let busy = user + nice + system + irq? + softirq? + steal?;
+        Some(Self { total: busy + idle, idle })
     }
 
     fn busy_since(self, previous: Self) -> Option<f64> {
@@ -194,19 +181,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_usage_excludes_available() {
-        let text = "MemTotal:  1000 kB\nMemFree:  100 kB\nMemAvailable:  750 kB\n";
-        assert_eq!(parse_meminfo(text), Some(25.0));
-        assert_eq!(parse_meminfo("MemTotal: 1000 kB\n"), None);
+    fn reads_memory_and_cpu_usage() {
+        assert!(memory_usage().is_some_and(|share| share > 0.0 && share < 100.0));
+        assert!(Ticks::now().is_some_and(|ticks| ticks.idle < ticks.total));
     }
 
     #[test]
     fn cpu_usage_between_samples() {
-        let previous = Ticks::parse("cpu  100 0 100 700 100 0 0 0 50 0\ncpu0 1\n").unwrap();
-        let current = Ticks::parse("cpu  130 0 100 760 110 0 0 0 70 0\n").unwrap();
+        let previous = Ticks { total: 1_000, idle: 800 };
+        let current = Ticks { total: 1_100, idle: 870 };
         assert_eq!(current.busy_since(previous), Some(30.0));
         assert_eq!(previous.busy_since(previous), None);
-        assert_eq!(Ticks::parse("intr 1 2 3"), None);
     }
 
     #[test]

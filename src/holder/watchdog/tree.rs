@@ -3,6 +3,7 @@
 //! The command shares its process group with `lock` and the rest of the pipeline, so that group
 //! must not be signalled.
 
+use procfs::process::{Process, Stat};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::fs;
@@ -24,7 +25,7 @@ pub fn is_protected(pid: Pid) -> bool {
 /// Returns whether a process is stopped by job control or SIGSTOP.
 #[must_use]
 pub fn is_stopped(pid: u32) -> bool {
-    name_and_state(&pid.to_string()).is_some_and(|(_, state)| state == 'T')
+    stat(pid.cast_signed()).is_some_and(|stat| stat.state == 'T')
 }
 
 /// Returns whether a process has left the watchdog's control group, for example through `su -` or
@@ -49,8 +50,8 @@ pub fn describe(processes: &[Pid]) -> String {
 
     let mut listed = Vec::new();
     for pid in processes.iter().take(MAX_LISTED) {
-        listed.push(match name_and_state(&pid.to_string()) {
-            Some((name, _)) => format!("pid {pid} ({name})"),
+        listed.push(match stat(pid.as_raw_pid()) {
+            Some(stat) => format!("pid {pid} ({})", stat.comm),
             None => format!("pid {pid}"),
         });
     }
@@ -60,12 +61,8 @@ pub fn describe(processes: &[Pid]) -> String {
     listed.join(", ")
 }
 
-fn name_and_state(pid: &str) -> Option<(String, char)> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    // The name may itself contain parentheses.
-    let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
-    Some((name.to_owned(), rest.chars().next()?))
+fn stat(pid: i32) -> Option<Stat> {
+    Process::new(pid).ok()?.stat().ok()
 }
 
 #[cfg(test)]

@@ -399,11 +399,11 @@ families! {
         "Start time of the process, in Unix seconds.";
     COUNTER process_cpu_seconds_total = |_| process::cpu_seconds(),
         "Total CPU time used by the process.";
-    GAUGE process_resident_memory_bytes = |s| s.process.bytes("VmRSS:"),
+    GAUGE process_resident_memory_bytes = |s| s.process.resident_bytes(),
         "Resident memory of the process.";
-    GAUGE process_virtual_memory_bytes = |s| s.process.bytes("VmSize:"),
+    GAUGE process_virtual_memory_bytes = |s| s.process.virtual_bytes(),
         "Virtual memory of the process.";
     GAUGE process_open_fds = |_| process::open_files(), "Open file descriptors.";
     GAUGE process_max_fds = |_| process::max_files(), "Maximum number of open file descriptors.";
-    GAUGE process_threads = |s| s.process.field("Threads:"), "Number of threads.";
+    GAUGE process_threads = |s| s.process.threads(), "Number of threads.";
 }

@@ -1,24 +1,28 @@
 //! Process metrics from the kernel. Values that are unavailable are omitted.
 
+use procfs::process::{Process, Status};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use std::fs;
 
 /// The contents of `/proc/self/status`.
-pub(super) struct ProcStatus(String);
+pub(super) struct ProcStatus(Option<Status>);
 
 impl ProcStatus {
     pub(super) fn now() -> Self {
-        Self(fs::read_to_string("/proc/self/status").unwrap_or_default())
+        Self(Process::myself().and_then(|process| process.status()).ok())
     }
 
-    pub(super) fn field(&self, name: &str) -> Option<f64> {
-        let line = self.0.lines().find_map(|line| line.strip_prefix(name))?;
-        line.split_whitespace().next()?.parse().ok()
+    pub(super) fn resident_bytes(&self) -> Option<f64> {
+        Some(self.0.as_ref()?.vmrss? as f64 * 1024.0)
     }
 
-    pub(super) fn bytes(&self, name: &str) -> Option<f64> {
-        self.field(name).map(|kib| kib * 1024.0)
+    pub(super) fn virtual_bytes(&self) -> Option<f64> {
+        Some(self.0.as_ref()?.vmsize? as f64 * 1024.0)
+    }
+
+    pub(super) fn threads(&self) -> Option<f64> {
+        Some(self.0.as_ref()?.threads as f64)
     }
 }
 
@@ -41,17 +45,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field_matches_full_name() {
-        let status = ProcStatus("VmPeak:\t 9 kB\nVmRSS:\t  1234 kB\nThreads:\t7\n".to_owned());
-        assert_eq!(status.bytes("VmRSS:"), Some(1234.0 * 1024.0));
-        assert_eq!(status.field("Threads:"), Some(7.0));
-        assert_eq!(status.field("VmSize:"), None);
-    }
-
-    #[test]
     fn reads_own_process() {
         let status = ProcStatus::now();
-        let fields = ["VmRSS:", "VmSize:", "Threads:"].map(|name| status.field(name));
+        let fields = [status.resident_bytes(), status.virtual_bytes(), status.threads()];
+        assert!(status.resident_bytes() > Some(1e6), "the unit is bytes");
         let numbers = [Some(cpu_seconds()), open_files(), max_files()];
         let all = [fields, numbers].concat();
         assert!(all.iter().flatten().filter(|value| **value > 0.0).count() == all.len(), "{all:?}");
