@@ -1,6 +1,7 @@
 //! Decodes the kernel's rtnetlink(7) messages about addresses, links and routes.
 
 use core::net::IpAddr;
+use ipnet::{IpNet, Ipv4Net};
 use nix::errno::Errno;
 use nix::libc;
 
@@ -88,17 +89,13 @@ impl Assigned {
     pub(crate) fn has_broadcast(&self, ip: IpAddr) -> bool {
         let (IpAddr::V4(ip), IpAddr::V4(own)) = (ip, self.ip) else { return false };
         // A point-to-point subnet has none.
-        self.prefix_len < 31 && ip.to_bits() == own.to_bits() | u32::MAX >> self.prefix_len
+        self.prefix_len < 31
+            && Ipv4Net::new(own, self.prefix_len).is_ok_and(|subnet| subnet.broadcast() == ip)
     }
 }
 
 fn share_prefix(left: IpAddr, right: IpAddr, prefix_len: u8) -> bool {
-    let common_prefix_len = match (left, right) {
-        (IpAddr::V4(left), IpAddr::V4(right)) => (left.to_bits() ^ right.to_bits()).leading_zeros(),
-        (IpAddr::V6(left), IpAddr::V6(right)) => (left.to_bits() ^ right.to_bits()).leading_zeros(),
-        _ => return false,
-    };
-    common_prefix_len >= prefix_len.into()
+    IpNet::new(right, prefix_len).is_ok_and(|subnet| subnet.contains(&left))
 }
 
 pub(crate) const fn host_prefix_len(ip: IpAddr) -> u8 {

@@ -43,7 +43,7 @@ pub fn recorded_name(login: &str) -> UserName {
     // shorter one.
     name.truncate(TRUNCATED_LENGTH);
     name += "_-";
-    name.extend(Sha256::digest(login).iter().take(16).map(|byte| format!("{byte:02x}")));
+    name += &hex::encode(&Sha256::digest(login)[..16]);
     name.parse().expect("the name has 63 valid bytes")
 }
 

@@ -166,15 +166,7 @@ impl FromStr for Key {
     /// Parses 64 hexadecimal digits, as printed by `keygen`.
     fn from_str(text: &str) -> Result<Self, BadKey> {
         let mut bytes = [0; Self::LEN];
-        if text.len() != bytes.len() * 2 {
-            return Err(BadKey);
-        }
-        for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-            let digit =
-                |offset: usize| pair.get(offset).and_then(|&digit| char::from(digit).to_digit(16));
-            let (Some(high), Some(low)) = (digit(0), digit(1)) else { return Err(BadKey) };
-            *byte = u8::try_from(high << 4 | low).map_err(|_| BadKey)?;
-        }
+        hex::decode_to_slice(text, &mut bytes).map_err(|_| BadKey)?;
         Ok(Self::new(bytes))
     }
 }

@@ -14,8 +14,7 @@ pub fn run() -> Result<String, Failure> {
     for chunk in bytes.chunks_mut(8) {
         chunk.copy_from_slice(&entropy::random_u64()?.to_le_bytes());
     }
-    let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok(format_key_file(&Key::new(bytes), &digits))
+    Ok(format_key_file(&Key::new(bytes), &hex::encode(bytes)))
 }
 
 #[cfg(test)]
