@@ -1,11 +1,12 @@
-//! Decodes user-written text, in whichever encoding an editor saved it.
+//! Decodes user-written text.
 //!
 //! Every file and request body that a person may have written is read through this module.
 //!
-//! 1. UTF-8, UTF-16 and UTF-32 are detected, with or without a byte order mark.
+//! 1. Text is UTF-8, unless a byte order mark identifies it as UTF-16.
 //! 2. Invalid bytes become [`REPLACEMENT`]. They are harmless in a comment, and callers reject a
 //!    value that contains one.
 
+use encoding_rs::UTF_8;
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -36,41 +37,26 @@ pub const INVISIBLE_CHARS: [(char, &str); 13] = [
 const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('“', '”'), ('„', '“'), ('‘', '’')];
 
 /// Decodes `bytes`, replacing invalid sequences and removing any byte order mark.
-#[must_use]
-pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
-    // Without a byte order mark, rely on the first character being ASCII, as it is in all our
-    // inputs.
-    let text = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [1..=255, 0, 0, 0, ..] => decode_utf32(bytes, u32::from_le_bytes),
-        [0, 0, 0xfe, 0xff, ..] | [0, 0, 0, 1..=255, ..] => decode_utf32(bytes, u32::from_be_bytes),
-        [0xff, 0xfe, ..] | [1..=255, 0, 1..=255, 0, ..] => decode_utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=255, 0, 1..=255, ..] => decode_utf16(bytes, u16::from_be_bytes),
-        _ => {
-            let bytes = bytes.strip_prefix(&[0xef, 0xbb, 0xbf]).unwrap_or(bytes);
-            return String::from_utf8_lossy(bytes);
-        }
-    };
-
-    text.strip_prefix('\u{feff}').map(ToOwned::to_owned).unwrap_or(text).into()
-}
-
-fn decode_utf16(bytes: &[u8], read_unit: fn([u8; 2]) -> u16) -> String {
-    // Map a truncated code unit to a lone surrogate, which fails to decode.
-    let units = bytes.chunks(2).map(|chunk| <[u8; 2]>::try_from(chunk).map_or(0xdfff, read_unit));
-    char::decode_utf16(units).map(|decoded| decoded.unwrap_or(REPLACEMENT)).collect()
-}
-
-fn decode_utf32(bytes: &[u8], read_unit: fn([u8; 4]) -> u32) -> String {
-    let units = bytes.chunks(4).map(|chunk| <[u8; 4]>::try_from(chunk).map_or(u32::MAX, read_unit));
-    units.map(|code| char::from_u32(code).unwrap_or(REPLACEMENT)).collect()
+///
+/// # Errors
+/// Fails if the text contains a NUL character, which is how an unsupported encoding shows.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, &'static str> {
+    let (text, _, _) = UTF_8.decode(bytes);
+    if text.contains('\0') {
+        return Err(
+            "it contains NUL bytes, so it may be UTF-32, or UTF-16 without a byte order mark; \
+                    use UTF-8",
+        );
+    }
+    Ok(text)
 }
 
 /// Like [`decode`], for input such as a request body, in which every character matters.
 ///
 /// # Errors
-/// Fails if the input contains an invalid sequence.
+/// Fails if the input contains a NUL character or an invalid sequence.
 pub fn decode_strict(bytes: &[u8]) -> Result<Cow<'_, str>, &'static str> {
-    let text = decode(bytes);
+    let text = decode(bytes)?;
     let is_damaged = text.contains(REPLACEMENT) && core::str::from_utf8(bytes).is_err();
     if is_damaged { Err("it contains an invalid character; use UTF-8") } else { Ok(text) }
 }
@@ -78,7 +64,7 @@ pub fn decode_strict(bytes: &[u8]) -> Result<Cow<'_, str>, &'static str> {
 /// Reads and decodes a file.
 ///
 /// # Errors
-/// Fails if the file cannot be read or is longer than `max_bytes`.
+/// Fails if the file cannot be read or decoded, or is longer than `max_bytes`.
 pub fn read(path: &Path, max_bytes: u64) -> io::Result<String> {
     read_file(&File::open(path)?, max_bytes)
 }
@@ -96,7 +82,9 @@ pub fn read_file(file: &File, max_bytes: u64) -> io::Result<String> {
             format!("it is longer than {max_bytes} bytes"),
         ));
     }
-    Ok(decode(&bytes).into_owned())
+
+    let text = decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
+    Ok(text.into_owned())
 }
 
 /// Returns the trimmed lines of `text` with their 1-based numbers, skipping empty lines and `#`
@@ -145,38 +133,54 @@ pub fn strip_quotes(text: &str) -> &str {
 mod tests {
     use super::*;
 
+    const TEXT: &str = "cluster: Zürich 🙂\r\n";
+
+    fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(unit).collect()
+    }
+
+    fn utf32(text: &str, unit: fn(u32) -> [u8; 4]) -> Vec<u8> {
+        text.chars().flat_map(|c| unit(c.into())).collect()
+    }
+
     #[test]
-    fn detects_unicode_encodings() {
-        let text = "cluster: Zürich 🙂\n";
-        let utf16 = |unit: fn(u16) -> [u8; 2], text: &str| -> Vec<u8> {
-            text.encode_utf16().flat_map(unit).collect()
-        };
-        let utf32 = |unit: fn(u32) -> [u8; 4], text: &str| -> Vec<u8> {
-            text.chars().flat_map(|c| unit(u32::from(c))).collect()
-        };
-        for marked in [text.to_owned(), format!("\u{feff}{text}")] {
-            for bytes in [
-                marked.clone().into_bytes(),
-                utf16(u16::to_le_bytes, &marked),
-                utf16(u16::to_be_bytes, &marked),
-                utf32(u32::to_le_bytes, &marked),
-                utf32(u32::to_be_bytes, &marked),
-            ] {
-                assert_eq!(decode(&bytes), text, "{:?}", &bytes[..8]);
-            }
+    fn decodes_utf8_and_marked_utf16() {
+        let marked = format!("\u{feff}{TEXT}");
+        for bytes in [
+            TEXT.into(),
+            marked.clone().into_bytes(),
+            utf16(&marked, u16::to_le_bytes),
+            utf16(&marked, u16::to_be_bytes),
+        ] {
+            assert_eq!(decode(&bytes).unwrap(), TEXT, "{bytes:?}");
+            assert_eq!(decode_strict(&bytes).unwrap(), TEXT, "{bytes:?}");
         }
-        assert_eq!(decode(b""), "");
-        assert_eq!(decode(b"a\0"), "a\0", "one NUL byte does not imply UTF-16");
+        assert_eq!(decode(b"").unwrap(), "");
+    }
+
+    #[test]
+    fn unsupported_encoding_is_named() {
+        let marked = format!("\u{feff}{TEXT}");
+        for bytes in [
+            utf16(TEXT, u16::to_le_bytes),
+            utf16(TEXT, u16::to_be_bytes),
+            utf32(TEXT, u32::to_le_bytes),
+            utf32(&marked, u32::to_le_bytes),
+            utf32(&marked, u32::to_be_bytes),
+        ] {
+            let error = decode(&bytes).unwrap_err();
+            assert!(error.contains("UTF-16") && error.contains("UTF-32"), "{bytes:?}");
+        }
     }
 
     #[test]
     fn replaces_invalid_sequences_in_place() {
-        assert_eq!(decode(b"# Z\xfcrich\nbern"), "# Z\u{fffd}rich\nbern");
+        assert_eq!(decode(b"# Z\xfcrich\nbern").unwrap(), "# Z\u{fffd}rich\nbern");
         assert!(
             decode_strict(b"Z\xfcrich").is_err() && decode_strict("\u{fffd}".as_bytes()).is_ok()
         );
-        assert_eq!(decode(b"\xff\xfeb\0e\0r\0n"), "ber\u{fffd}", "truncated");
-        assert_eq!(decode(b"\xff\xfe\0\xd8b\0"), "\u{fffd}b", "lone surrogate");
+        assert_eq!(decode(b"\xff\xfeb\0e\0r\0n").unwrap(), "ber\u{fffd}", "truncated");
+        assert_eq!(decode(b"\xff\xfe\0\xd8b\0").unwrap(), "\u{fffd}b", "lone surrogate");
     }
 
     #[test]

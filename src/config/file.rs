@@ -261,8 +261,10 @@ pub fn read(path: &Path) -> Result<Vec<u8>, ConfigErrors> {
 /// They are not a valid configuration.
 pub fn parse_file(path: &Path, bytes: &[u8]) -> Result<LoadedConfig, ConfigErrors> {
     let path = Some(path.to_owned());
-    let mut loaded = parse(&text::decode(bytes))
-        .map_err(|errors| ConfigErrors { path: path.clone(), ..errors })?;
+    let text = text::decode(bytes)
+        .map_err(|why| ConfigErrors::single(path.clone(), format!("cannot be read: {why}"), ""))?;
+    let mut loaded =
+        parse(&text).map_err(|errors| ConfigErrors { path: path.clone(), ..errors })?;
     loaded.config.path = path;
     Ok(loaded)
 }

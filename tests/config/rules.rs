@@ -784,6 +784,7 @@ fn unreadable_or_malformed_file() {
     assert!(load("latin", b"voters: [\xe4]").unwrap_err().contains("UTF-8"));
     assert!(load("comment", b"voters: [a] # Z\xfcrich").is_ok(), "harmless in a comment");
     assert!(load("utf-16", b"\xff\xfev\0o\0t\0e\0r\0s\0:\0 \0[\0a\0]\0").is_ok());
+    assert!(load("unmarked", b"v\0o\0").unwrap_err().contains("without a byte order mark"));
     assert!(load("broken", b"voters: [a").unwrap_err().contains("not valid YAML"));
     assert!(load("bomb", &vec![b'['; 1 << 20]).is_err());
     assert!(load("list", b"- a\n").unwrap_err().contains("expected a mapping"));
