@@ -34,8 +34,7 @@
 //! 1. A write never touches the slot that is known to be on stable storage. After a failed write or
 //!    fdatasync, the page cache may differ from the disk, so the same slot is written again.
 //! 2. A slot without a valid checksum is ignored.
-//! 3. Release 1.0.0 cannot open the file while the work is stopped, because it would ignore the stop.
-//!    It can again as soon as the start has been written.
+//! 3. A slot has the version that can hold a stop of the work only while the work is stopped.
 
 use core::time::Duration;
 use ringrift_proto::election::record::VoteRecord;
