@@ -69,7 +69,8 @@ fn interrupted_first_starts_cause_no_quarantine() {
 
     cluster.start_all();
     let [leader, ..] = wait_for_roles(&cluster);
-    assert!(get(&cluster, leader, "/locks")["quarantine_seconds"].is_null());
+    let table = get(&cluster, leader, "/locks");
+    assert_eq!(table.get("quarantine_seconds"), Some(&json!(null)), "{table}");
 }
 
 #[test]
