@@ -3,13 +3,14 @@
 use clap::Args;
 use core::fmt::{self, Write as _};
 use core::time::Duration;
+use ringrift_client::api::timeline::{Period, PeriodState, Timeline};
 use ringrift_client::api::{ElectionRecord, ElectionStatusResponse};
 use serde_json::json;
 use std::time::UNIX_EPOCH;
 
 use super::target::ShowArgs;
 use crate::exit::Failure;
-use crate::state::history::{OBSERVED, Period, PeriodState, Timeline, TimelineResponse};
+use crate::state::history::OBSERVED;
 use crate::terminal::text::{millis, or_dash, seconds, short_time, wrap};
 use crate::terminal::{Painter, Style, table_lines, with_header};
 
@@ -46,7 +47,7 @@ pub fn run(args: &HistoryArgs) -> Result<String, Failure> {
     }
 
     let painter = args.show.color.painter();
-    let (_, election) = node.read::<TimelineResponse>("/election/status?timeline=cluster")?;
+    let (_, election) = node.read::<ElectionStatusResponse>("/election/status?timeline=cluster")?;
     let Some(timeline) = election.timeline else {
         return Err(Failure::unavailable("the node has sent no timeline"));
     };

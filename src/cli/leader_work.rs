@@ -1,10 +1,9 @@
 //! The line of `status` that describes the leader's work.
 
-use ringrift_client::api::WorkInfo;
+use ringrift_client::api::summary::{Summary, WorkState};
+use ringrift_client::api::{StopReport, WorkInfo};
 
-use crate::state::leader_work::WorkState;
-use crate::state::summary::Summary;
-use crate::state::work_run::StopReport;
+use crate::state::leader_work::state_word;
 use crate::terminal::text::seconds;
 
 /// Says where the work runs, for how long, and with how many restarts. `own` is the work of the node
@@ -27,7 +26,7 @@ pub(super) fn describe(
         return Some(prefix(own_command) + &own?.state);
     };
 
-    let state = work.state.word()?;
+    let state = state_word(work.state)?;
     let command = own_command.or(work.program.as_deref());
     let mut text = format!("{}{state} on {leader_id}", prefix(command));
 

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use core::fmt::{self, Write as _};
 use core::time::Duration;
+use ringrift_client::api::summary::{ServicesSummary, StuckHolder};
 use ringrift_client::api::{
     ErrorCode, ErrorResponse, LockInfo, LockRequest, LockResponse, LocksRequest, LocksResponse,
     MemberState, OperatorResponse, ServiceInfo,
@@ -20,8 +21,8 @@ use crate::exit::Failure;
 use crate::node_client::locks::{post, wait_for_leader};
 use crate::node_client::{NodeUrl, parse};
 use crate::state::services::{candidate_fault, is_healthy_name};
-use crate::state::stuck_holder::StuckHolder;
-use crate::state::summary::{self, ServicesSummary, SummaryResponse};
+use crate::state::stuck_holder;
+use crate::state::summary::{self, SummaryResponse};
 use crate::terminal::text::{or_dash, seconds, wrap};
 use crate::terminal::{Painter, table, with_header};
 
@@ -173,7 +174,7 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
     }
 
     let cause = match stuck {
-        Some(stuck) => stuck.describe(),
+        Some(stuck) => stuck_holder::describe(&stuck),
         None => {
             "the holder may be a `once` job, which is not moved, or unreachable, in which case the \
                  lock has to expire. It may also have a process that cannot be killed, which is \
@@ -187,12 +188,12 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
 }
 
 fn find_stuck_holder(node: &NodeUrl, lock: LockName) -> Option<StuckHolder> {
-    let holders = fetch_services_summary(node)?.stuck_holders();
+    let holders = fetch_services_summary(node)?.stuck.first;
     holders.into_iter().find(|stuck| stuck.lock == lock.as_str())
 }
 
 fn stuck_note(stuck: &StuckHolder) -> String {
-    format!("{}. {}.", stuck.describe(), stuck.remedy())
+    format!("{}. {}.", stuck_holder::describe(stuck), stuck_holder::remedy(stuck))
 }
 
 fn find_service(lock: LockName, node: &TargetArgs) -> Option<ServiceInfo> {
@@ -345,7 +346,7 @@ pub fn run(args: &LocksArgs) -> Result<String, Failure> {
     }
 
     let mut all_notes = Vec::from_iter(table.locks.iter().filter_map(stale_note));
-    all_notes.extend(summary.stuck_holders().iter().map(stuck_note));
+    all_notes.extend(summary.stuck.first.iter().map(stuck_note));
     all_notes.extend(note(&table));
     for note in all_notes {
         writeln!(out, "\n{}", wrap(&note, 0))?;

@@ -217,6 +217,7 @@ mod tests {
             sealed: true,
             plaintext: Some(plaintext.to_owned()),
             keys: vec![key.to_owned()],
+            keys_in_file: vec![key.to_owned()],
         };
         let unchanged = describe_reload(&keys("deny", "1"), &keys("deny", "1"));
         assert_eq!(unchanged, "the key file has not changed: 1\n");

@@ -3,11 +3,11 @@
 use core::fmt;
 use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
+use ringrift_client::api::summary::ServicesSummary;
 use ringrift_proto::time::format_duration;
 use ringrift_wire::Health;
 
 use crate::state::services::{candidate_fault, is_healthy_name};
-use crate::state::summary::ServicesSummary;
 use crate::terminal::text::or_dash;
 use crate::terminal::{Painter, Style, table, with_header};
 

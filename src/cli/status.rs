@@ -7,11 +7,11 @@ use clap::Args;
 use core::fmt;
 use core::fmt::Write as _;
 use core::time::Duration;
+use ringrift_client::api::summary::{ServicesSummary, Summary, VirtualIp, WorkState};
 use ringrift_client::api::{
     ElectionStatusResponse, LeaseMode, LocksResponse, Problem, ProblemCode, Severity,
     StatusResponse, VoterInfo, VotersResponse,
 };
-use serde::Deserialize;
 use std::io::{self, IsTerminal as _};
 use std::thread;
 
@@ -19,9 +19,8 @@ use super::target::{NamedArgs, ShowArgs};
 use super::{diagnose, leader_work, locks, services};
 use crate::exit::{Exit, Failure};
 use crate::node_client::NodeUrl;
-use crate::state::leader_work::WorkState;
-use crate::state::summary::{MAX_LISTED_LOCKS, ServicesSummary, Summary, VirtualIp};
-use crate::state::verdicts::{Verdicts, current_vote};
+use crate::state::summary::MAX_LISTED_LOCKS;
+use crate::state::verdicts::current_vote;
 use crate::terminal::text::{INDENT, describe_lease_memory, line, millis, or_dash, seconds, wrap};
 use crate::terminal::{self, Cell, Painter, Style};
 
@@ -113,29 +112,9 @@ pub fn leader(args: &NamedArgs) -> Result<String, Failure> {
     Ok(leader + "\n")
 }
 
-/// The parts of `/status` that this command prints.
-#[derive(Deserialize)]
-struct StatusBody {
-    #[serde(flatten)]
-    status: StatusResponse,
-    summary: Option<Summary>,
-    verdicts: Option<Verdicts>,
-    #[serde(flatten)]
-    lease_memory: Option<LeaseMemoryInfo>,
-}
-
-/// The node's `election.lease_memory`, which releases before 0.5.0 do not report.
-#[derive(Deserialize)]
-struct LeaseMemoryInfo {
-    #[serde(rename = "lease_memory")]
-    value: String,
-    #[serde(rename = "lease_memory_reason")]
-    reason: String,
-}
-
 /// Returns the text to print, and whether the cluster has a leader and no critical problem.
 fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
-    let (json, StatusBody { status, summary, verdicts, lease_memory }) = node.read("/status")?;
+    let (json, status) = node.read::<StatusResponse>("/status")?;
     let is_critical =
         status.problems.iter().any(|problem| problem.severity() == Some(Severity::Critical));
     let is_healthy = status.leader_id.is_some() && !is_critical;
@@ -145,18 +124,8 @@ fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
 
     let mut text = String::new();
     let painter = args.show.color.painter();
-    // In a healthy cluster, this setting reads like a fault.
-    let lease_memory = if args.why { lease_memory } else { None };
-    render(
-        &mut text,
-        &status,
-        summary.as_ref(),
-        verdicts.as_ref(),
-        lease_memory.as_ref(),
-        wanted_voters(node),
-        painter,
-    )?;
-    if summary.is_none() {
+    render(&mut text, &status, args.why, wanted_voters(node), painter)?;
+    if status.summary.is_none() {
         render_lock_table(&mut text, node, &status, painter)?;
     }
     if args.why {
@@ -259,12 +228,11 @@ fn lock_table(node: &NodeUrl, status: &StatusResponse) -> LocksResponse {
 fn render(
     out: &mut String,
     status: &StatusResponse,
-    summary: Option<&Summary>,
-    verdicts: Option<&Verdicts>,
-    lease_memory: Option<&LeaseMemoryInfo>,
+    explains: bool,
     wanted_voters: usize,
     painter: Painter,
 ) -> fmt::Result {
+    let summary = status.summary.as_ref();
     render_leader(out, status, painter)?;
 
     if !status.problems.is_empty() {
@@ -276,8 +244,8 @@ fn render(
 
     out.push('\n');
     render_reachability(out, status, wanted_voters, painter)?;
-    render_lease(out, status, summary, verdicts, lease_memory);
-    let stop = verdicts.and_then(|verdicts| verdicts.work_stop);
+    render_lease(out, status, explains);
+    let stop = status.verdicts.work_stop;
     if let Some(work) = leader_work::describe(status.work.as_ref(), summary, stop) {
         out.push_str(&line("work", &work));
     }
@@ -327,13 +295,7 @@ fn render_reachability(
 }
 
 /// Writes the leader's lease, if there is one, and what it means for a failover.
-fn render_lease(
-    out: &mut String,
-    status: &StatusResponse,
-    summary: Option<&Summary>,
-    verdicts: Option<&Verdicts>,
-    lease_memory: Option<&LeaseMemoryInfo>,
-) {
+fn render_lease(out: &mut String, status: &StatusResponse, explains: bool) {
     if status.lease_length <= 0.0 || status.leader_id.is_none() {
         return;
     }
@@ -343,23 +305,27 @@ fn render_lease(
         None => String::new(),
     };
     let length = seconds(status.lease_length);
-    let lease = match verdicts.map(|verdicts| &verdicts.no_failover) {
-        Some(None) => format!("a failed leader is replaced within {length}{reason_suffix}"),
-        Some(Some(reason)) => format!("{length}{reason_suffix}; no failover: {reason}"),
-        None => format!("{length}{reason_suffix}"),
+    let lease = match &status.verdicts.no_failover {
+        None => format!("a failed leader is replaced within {length}{reason_suffix}"),
+        Some(reason) => format!("{length}{reason_suffix}; no failover: {reason}"),
     };
     out.push_str(&line("lease", &lease));
 
+    // In a healthy cluster, this setting reads like a fault.
+    if !explains {
+        return;
+    }
+
     // The setting is this node's own, and its default depends on this node's work.
-    let work = summary.and_then(|summary| summary.work.as_ref());
+    let work = status.summary.as_ref().and_then(|summary| summary.work.as_ref());
     let lacks_work =
         status.work.is_none() && work.is_some_and(|work| work.state != WorkState::Idle);
     if status.lease_mode() == Some(LeaseMode::Auto)
         && status.voters.contains_key(&status.node_id)
         && !lacks_work
-        && let Some(memory) = lease_memory
     {
-        out.push_str(&line("stalls", &describe_lease_memory(&memory.value, &memory.reason)));
+        let memory = describe_lease_memory(&status.lease_memory, &status.lease_memory_reason);
+        out.push_str(&line("stalls", &memory));
     }
 }
 
@@ -471,6 +437,7 @@ fn voter_rows(
 mod tests {
     use super::*;
     use ringrift_client::api::KnownPeer;
+    use ringrift_client::api::Verdicts;
 
     fn status() -> StatusResponse {
         let voter = |priority, state: &str, last_seen_seconds| VoterInfo {
@@ -519,25 +486,24 @@ mod tests {
         let mut text = String::new();
         let no_failover = Some("there is no quorum without the leader".to_owned());
         let verdicts = Verdicts { no_failover, ..Verdicts::default() };
-        render(&mut text, status, None, Some(&verdicts), None, 3, Painter::default()).unwrap();
+        let status = StatusResponse { verdicts, ..status.clone() };
+        render(&mut text, &status, false, 3, Painter::default()).unwrap();
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
         text
     }
 
     #[test]
     fn lease_memory_is_shown_only_on_voters() {
-        let memory = LeaseMemoryInfo {
-            value: "short".to_owned(),
-            reason: "the leader has no work".to_owned(),
-        };
         for (node, is_shown) in [("a", true), ("worker", false)] {
             let status = StatusResponse {
                 node_id: node.to_owned(),
                 lease_mode: "auto".to_owned(),
+                lease_memory: "short".to_owned(),
+                lease_memory_reason: "the leader has no work".to_owned(),
                 ..status()
             };
             let mut text = String::new();
-            render_lease(&mut text, &status, None, None, Some(&memory));
+            render_lease(&mut text, &status, true);
             assert_eq!(text.contains("lease_memory"), is_shown, "{text}");
         }
     }
@@ -575,11 +541,12 @@ mod tests {
 
     #[test]
     fn failover_is_promised_only_if_the_node_does() {
-        for (verdicts, is_promised) in [(Some(Verdicts::default()), true), (None, false)] {
+        for (no_failover, is_promised) in [(None, true), (Some("no quorum".to_owned()), false)] {
+            let verdicts = Verdicts { no_failover, ..Verdicts::default() };
             let mut text = String::new();
-            render_lease(&mut text, &status(), None, verdicts.as_ref(), None);
+            render_lease(&mut text, &StatusResponse { verdicts, ..status() }, false);
             assert_eq!(text.contains("a failed leader is replaced within 3.5 s"), is_promised);
-            assert!(text.contains("3.5 s") && !text.contains("no failover"), "{text}");
+            assert_eq!(text.contains("failover: no quorum"), !is_promised, "{text}");
         }
     }
 

@@ -1,6 +1,7 @@
 //! Reports leader work that fails or is not served, and voters that could not take it over.
 
 use core::time::Duration;
+use ringrift_client::api::summary::{WorkState, WorkSummary};
 use ringrift_proto::node::format_list;
 use ringrift_proto::node::status::Ineligible;
 use ringrift_proto::time::format_duration;
@@ -9,8 +10,8 @@ use ringrift_wire::{Eligibility, NodeId};
 use super::advice::{admin_command, join, keepalived_hint};
 use super::network::stranded_remedy;
 use super::{Kind, Problems};
-use crate::state::leader_work::{WorkPart, WorkState, WorkSummary};
-use crate::state::work_run::StopReport;
+use crate::state::leader_work::{WorkPart, work_state};
+use crate::state::work_run::stop_report;
 use crate::telemetry::work::{Unhealthy, WorkCheck};
 
 impl<'a> Problems<'a> {
@@ -20,7 +21,7 @@ impl<'a> Problems<'a> {
 
     /// Reports a stop of the work. Every node knows of it from its own voter set, even without a leader.
     pub(super) fn check_work_stop(&mut self) {
-        let Some(stop) = StopReport::of(self.context) else { return };
+        let Some(stop) = stop_report(self.context) else { return };
         let age = format_duration(Duration::from_secs(stop.seconds.max(1)));
         let planned = format_duration(Duration::from_secs(stop.planned_seconds));
         let text = format!(
@@ -221,7 +222,7 @@ impl<'a> Problems<'a> {
         let work = self.context.info.work.load();
         work.command.is_some()
             && matches!(work.check, WorkCheck::Starting(_) | WorkCheck::Failing(_))
-            && WorkState::of(&work, self.view.now) == WorkState::Unhealthy
+            && work_state(&work, self.view.now) == WorkState::Unhealthy
     }
 
     /// Returns whether a voter lacks the work and has reported no other fault. It then ranks as unhealthy,
@@ -296,10 +297,10 @@ impl<'a> Problems<'a> {
             let others: Vec<&String> = work
                 .voters
                 .iter()
-                .filter(|(_, setup)| setup.runs(part))
+                .filter(|(_, setup)| part.runs_on(**setup))
                 .map(|(name, _)| name)
                 .collect();
-            if !own.runs(part) && !others.is_empty() {
+            if !part.runs_on(*own) && !others.is_empty() {
                 let have = if others.len() == 1 { "has" } else { "have" };
                 missing.push(format!(
                     "the {} that {} {have}",

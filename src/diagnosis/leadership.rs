@@ -1,6 +1,7 @@
 //! Reports a missing, lost or disputed leader, and the stalls that keep deposing it.
 
 use core::time::Duration;
+use ringrift_client::api::summary::StallReport;
 use ringrift_proto::election::auto_lease::LeaseMemory;
 use ringrift_proto::locks::ADDRESS_MARGIN;
 use ringrift_proto::membership::Health;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 
 use super::advice::{rescue_remedy, sentence, unreachable_remedy};
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
-use crate::state::summary::StallReport;
+use crate::state::summary::stall_report;
 
 /// Fewer stalls than this may well have been one-off events.
 const MIN_STALLS: usize = 3;
@@ -221,7 +222,7 @@ impl Problems<'_> {
     /// Those that deposed the leader are under `None`.
     fn stall_lengths(&self) -> BTreeMap<Option<LockName>, Vec<Duration>> {
         let status = self.view.status;
-        let own: Vec<StallReport> = status.stalls.iter().map(Into::into).collect();
+        let own: Vec<StallReport> = status.stalls.iter().map(stall_report).collect();
         let mut stalls: Vec<&StallReport> = own.iter().collect();
         if let Some((summary, _)) = self.summary {
             for (id, voter) in &summary.voters {

@@ -2,6 +2,9 @@
 
 use core::time::Duration;
 use ringrift_client::api::JobOutcome;
+use ringrift_client::api::summary::{
+    CommitStall, FailedJob, HeldLock, HistoryUsage, Quarantine, TableSummary,
+};
 use ringrift_proto::locks::STALE_AFTER;
 use ringrift_proto::node::status::VoterStatus;
 use ringrift_proto::time::format_duration;
@@ -9,10 +12,7 @@ use ringrift_wire::{NodeId, UserName};
 
 use super::advice::{admin_command, join, on};
 use super::{Kind, Problems};
-use crate::state::summary::{
-    CommitStall, FIRST_SUMMARY_TIMEOUT, FailedJob, HeldLock, HistoryUsage, Quarantine,
-    TableSummary, duration,
-};
+use crate::state::summary::{FIRST_SUMMARY_TIMEOUT, duration};
 
 /// The maximum number of locks that one problem names.
 const MAX_NAMED_LOCKS: usize = 5;
@@ -314,9 +314,10 @@ mod tests {
     use super::*;
     use crate::diagnosis::problems;
     use crate::http::fixtures::{context_at, info_of};
-    use crate::state::summary::{LatestSummary, LocalFaults, Summary, VoterSummary};
+    use crate::state::summary::LatestSummary;
     use crate::telemetry::fixtures::{self, NOW};
     use ringrift_client::api::Problem;
+    use ringrift_client::api::summary::{LocalFaults, Summary, VoterSummary};
     use ringrift_proto::node::Status;
     use ringrift_wire::Eligibility;
 

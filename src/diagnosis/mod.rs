@@ -31,13 +31,14 @@ mod voters;
 
 use core::time::Duration;
 use ringrift_client::api::Problem;
+use ringrift_client::api::summary::{Summary, VoterSummary};
 use ringrift_proto::node::status::VoterStatus;
 use ringrift_wire::NodeId;
 
 use self::kinds::Kind;
 pub use self::kinds::problem_codes;
 use crate::state::Snapshot;
-use crate::state::summary::{LatestSummary, Summary, VoterSummary};
+use crate::state::summary::LatestSummary;
 use crate::telemetry::View;
 
 /// How long a condition must persist before it stops counting as transient.

@@ -1,6 +1,10 @@
 //! Reports problems with services, from the leader's summary.
 
 use core::time::Duration;
+use ringrift_client::api::summary::{
+    Affected, FailingClaim, LapsingService, MissingClaim, Outage, ServicesSummary, SharedAddress,
+    StoppedService, TiedPreference, UnreachableAddress, Unserved,
+};
 use ringrift_client::api::{CandidateInfo, ServiceInfo};
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Health, NodeId};
@@ -9,19 +13,17 @@ use super::advice::{admin_command, can_administer, command, join, keepalived_hin
 use super::network::stranded_remedy;
 use super::{Kind, Problems};
 use crate::state::services::{candidate_fault, is_healthy_name};
-use crate::state::summary::{
-    Affected, FailingClaim, LapsingService, MissingClaim, Outage, ServicesSummary, SharedAddress,
-    StoppedService, TiedPreference, UnreachableAddress, Unserved, duration,
-};
+use crate::state::stuck_holder;
+use crate::state::summary::duration;
 
 const CHANGE_OPTIONS: &str =
     "To change the options of an installed service, repeat its command with --install";
 
 impl Problems<'_> {
     pub(super) fn check_services(&mut self, services: &ServicesSummary, age: Duration) {
-        let stuck_holders = services.stuck_holders();
-        for stuck in &stuck_holders {
-            self.add(Kind::HolderStuck, stuck.describe(), stuck.remedy());
+        let stuck_holders = &services.stuck.first;
+        for stuck in stuck_holders {
+            self.add(Kind::HolderStuck, stuck_holder::describe(stuck), stuck_holder::remedy(stuck));
         }
         let unnamed = services.stuck.count.saturating_sub(stuck_holders.len());
         if unnamed > 0 {
@@ -33,8 +35,8 @@ impl Problems<'_> {
 
         for lock in &services.down.first {
             if let Some(stuck) = stuck_holders.iter().find(|stuck| stuck.lock == *lock) {
-                let text = format!("The service {lock} is down: {}", stuck.describe());
-                self.add(Kind::ServiceDown, text, stuck.remedy());
+                let text = format!("The service {lock} is down: {}", stuck_holder::describe(stuck));
+                self.add(Kind::ServiceDown, text, stuck_holder::remedy(stuck));
                 continue;
             }
 

@@ -315,9 +315,9 @@ mod tests {
     use crate::diagnosis::problems;
     use crate::diagnosis::tests::{other_live_voter, texts};
     use crate::http::fixtures::{context, info_of};
-    use crate::state::leader_work::{WorkSetup, WorkSummary};
-    use crate::state::summary::{LatestSummary, Summary, VoterSummary};
+    use crate::state::summary::LatestSummary;
     use crate::telemetry::fixtures::{self, NOW};
+    use ringrift_client::api::summary::{Summary, VoterSummary, WorkSetup, WorkSummary};
 
     #[test]
     fn suppressed_voter_is_not_reported_as_unresponsive() {

@@ -5,6 +5,7 @@
 
 use arc_swap::ArcSwap;
 use core::time::Duration;
+use ringrift_client::api::timeline::Timeline;
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
 use std::fs::File;
@@ -17,7 +18,7 @@ use std::time::SystemTime;
 use tracing::warn;
 
 use crate::state::NodeInfo;
-use crate::state::history::{LocalHistory, MAX_BYTES, Timeline};
+use crate::state::history::{LocalHistory, MAX_BYTES};
 use crate::store::text_file;
 use crate::system::clock::{Clock as _, SystemClock};
 
@@ -139,7 +140,7 @@ fn store(data_dir: &Path, timeline: &Timeline) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::history::PeriodState;
+    use ringrift_client::api::timeline::PeriodState;
 
     /// Returns the seconds at which 100 s of polls write, if the history changes until `changes_until`.
     fn writes(changes_until: u64, checkpoint: Duration) -> Vec<u64> {

@@ -32,10 +32,12 @@ pub fn read_keyring(
 #[must_use]
 pub fn active_keys(gossip: &GossipConfig, keyring: Option<&Arc<Keyring>>) -> ActiveKeys {
     let Some(keyring) = keyring else { return ActiveKeys::default() };
+    let ids: Vec<String> = keyring.ids().iter().map(ToString::to_string).collect();
     let public = GossipKeys {
         sealed: gossip.plaintext != PlaintextPolicy::Send,
         plaintext: Some(gossip.plaintext.as_str().to_owned()),
-        keys: keyring.ids().iter().map(ToString::to_string).collect(),
+        keys: ids.clone(),
+        keys_in_file: ids,
     };
     let required = gossip.requires_key().then(|| Arc::clone(keyring));
     ActiveKeys { public, file: gossip.key_file.clone(), required }

@@ -73,7 +73,8 @@ mod tests {
 
     /// Returns a key for each letter.
     fn keys(ids: &str) -> GossipKeys {
-        GossipKeys { sealed: true, plaintext: None, keys: ids.chars().map(String::from).collect() }
+        let keys = ids.chars().map(String::from).collect();
+        GossipKeys { sealed: true, keys, ..GossipKeys::default() }
     }
 
     #[test]

@@ -2,11 +2,11 @@
 
 use core::time::Duration;
 use ringrift_client::api::ElectionStatusResponse;
+use ringrift_client::api::summary::WorkState;
 use std::time::Instant;
 
 use super::NodeUrl;
 use crate::exit::{Exit, Failure};
-use crate::state::leader_work::WorkState;
 use crate::state::summary::{self, SummaryResponse, duration};
 use crate::state::work_run::{PATH, RunState, WorkResponse, WorkRun};
 

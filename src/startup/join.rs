@@ -3,8 +3,6 @@
 
 use core::time::Duration;
 use ringrift_client::api::StatusResponse;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::env;
 use std::fs;
@@ -87,7 +85,7 @@ impl JoinSettings {
 
         let timeout = if cached.is_some() { REJOIN_TIMEOUT } else { JOIN_TIMEOUT };
         let fetched = block_on(fetch_first(&endpoints, Instant::now() + timeout))?;
-        let (status, inherited) = match (fetched, cached) {
+        let status = match (fetched, cached) {
             (Ok(response), _) => response,
             (Err(error), Some(cached)) => {
                 info!(target: log_targets::JOIN, error, "using the configuration cached from the last join");
@@ -104,7 +102,7 @@ impl JoinSettings {
             )));
         }
 
-        let text = config_from_status(&status, inherited).to_string();
+        let text = config_from_status(&status).to_string();
         let loaded = self
             .parse(&text)
             .map_err(|error| unavailable(format!("{}: {error}", status.node_id)))?;
@@ -177,21 +175,8 @@ fn write_cache(path: &Path, text: &str) -> io::Result<()> {
     text_file::write(dir, CACHE_FILE, text)
 }
 
-/// The settings in `/status` that a joining node inherits.
-#[derive(Deserialize)]
-struct Inherited {
-    /// The API access settings, so that clients cannot bypass the cluster's restrictions by
-    /// connecting to this node.
-    #[serde(default)]
-    http: Map<String, Value>,
-    lease_memory: Option<String>,
-}
-
 /// Polls the endpoints in turn until one returns its status or `deadline` passes.
-async fn fetch_first(
-    endpoints: &[Endpoint],
-    deadline: Instant,
-) -> Result<(StatusResponse, Inherited), String> {
+async fn fetch_first(endpoints: &[Endpoint], deadline: Instant) -> Result<StatusResponse, String> {
     loop {
         let mut errors = Vec::new();
         for endpoint in endpoints {
@@ -208,17 +193,13 @@ async fn fetch_first(
     }
 }
 
-async fn fetch(endpoint: &Endpoint) -> Result<(StatusResponse, Inherited), String> {
+async fn fetch(endpoint: &Endpoint) -> Result<StatusResponse, String> {
     let body = endpoint.status().await?;
-    Ok((parse_status(&body)?, parse_status(&body)?))
-}
-
-fn parse_status<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(body).map_err(|error| format!("not a ringrift-p2p node: {error}"))
+    serde_json::from_slice(&body).map_err(|error| format!("not a ringrift-p2p node: {error}"))
 }
 
 /// Reconstructs the cluster's configuration from a node's status.
-fn config_from_status(status: &StatusResponse, inherited: Inherited) -> Value {
+fn config_from_status(status: &StatusResponse) -> Value {
     let mut hosts = Map::new();
     for id in &status.voter_node_ids {
         let (host, port) = if *id == status.node_id {
@@ -231,18 +212,15 @@ fn config_from_status(status: &StatusResponse, inherited: Inherited) -> Value {
         hosts.insert(id.clone(), json!({ "address": host, "port": port }));
     }
 
-    let election = match inherited.lease_memory {
-        Some(memory) => json!({ "lease_memory": memory }),
-        None => json!({}),
-    };
     // JSON is valid YAML, so the result is parsed and validated like a configuration file.
     json!({
         "cluster": status.cluster,
         "voters": status.voter_node_ids,
-        "election": election,
+        "election": { "lease_memory": status.lease_memory },
         "membership": { "open": true },
         "hosts": hosts,
-        "http": inherited.http,
+        // Otherwise clients could bypass the cluster's restrictions by connecting to this node.
+        "http": status.http,
     })
 }
 

@@ -8,6 +8,7 @@ use core::net::{IpAddr, SocketAddr};
 use core::sync::atomic::Ordering;
 use core::time::Duration;
 use ringrift_client::api::GossipKeys;
+use ringrift_client::api::summary::{LocalFaults, WorkSetup};
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
 use ringrift_wire::{DecodeError, NodeId};
@@ -17,8 +18,7 @@ use std::sync::Arc;
 
 use super::Installation;
 use super::history::LocalHistory;
-use super::leader_work::WorkSetup;
-use super::summary::{LocalFaults, SummaryFeed, SummaryResponse, truncate};
+use super::summary::{SummaryFeed, SummaryResponse, stall_report, truncate};
 use crate::compat::state::Shadow;
 use crate::config::local_addrs::OwnAddress;
 use crate::config::token::Token;
@@ -167,7 +167,7 @@ impl NodeInfo {
             is_last_resort: self.summary.is_last_resort.load(Ordering::Relaxed),
             lock_table_error: self.lock_table_error.load().as_deref().map(truncate),
             store_error: status.election.store_problem.as_ref().map(truncate),
-            stalls: status.stalls.iter().map(Into::into).collect(),
+            stalls: status.stalls.iter().map(stall_report).collect(),
         }
     }
 

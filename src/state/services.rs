@@ -2,6 +2,10 @@
 
 use core::net::IpAddr;
 use core::time::Duration;
+use ringrift_client::api::summary::{
+    FailingClaim, LapsingService, MissingClaim, StuckHolder, TiedPreference, UnreachableAddress,
+    Unserved,
+};
 use ringrift_client::api::{CandidateInfo, ServiceInfo};
 use ringrift_proto::locks::{
     CandidateStatus, LockStatus, STALE_AFTER, ServiceStatus, takeover_time,
@@ -13,10 +17,7 @@ use ringrift_wire::{Candidate, Health, LAST_RANK, NodeId, Stage};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Snapshot;
-use super::stuck_holder::{StuckHolder, Survivors};
-use super::summary::{
-    FailingClaim, LapsingService, MissingClaim, TiedPreference, UnreachableAddress, Unserved,
-};
+use super::stuck_holder;
 
 /// The preference of the machines that `--prefer` does not list.
 pub(crate) const UNLISTED: u8 = LAST_RANK - 1;
@@ -41,7 +42,7 @@ pub(crate) fn is_holder_silent(now: Instant, status: &Status, held: &LockStatus)
 /// is stuck.
 pub(crate) fn is_service(record: &ServiceStatus) -> bool {
     let has_evidence = record.candidates.iter().any(|entry| entry.candidate.evidence.is_some());
-    has_evidence || record.candidates.first().and_then(Survivors::of).is_none()
+    has_evidence || record.candidates.first().and_then(stuck_holder::survivors).is_none()
 }
 
 /// Describes every service if this node leads and has recovered the lock table.
@@ -156,7 +157,7 @@ impl<'a> Service<'a> {
 
     /// Describes the holder if it keeps the lock for processes that it cannot kill.
     pub(crate) fn stuck_holder(self) -> Option<StuckHolder> {
-        StuckHolder::new(self.record.lock, self.holder?)
+        stuck_holder::find(self.record.lock, self.holder?)
     }
 
     /// Returns the machine that would take over if the holder's were lost.

@@ -7,24 +7,22 @@
 //! A summary is sent again only when its *version* changes. The version covers everything but the
 //! durations, which each node advances by itself.
 //!
-//! These types are exchanged between releases, so every field has a default.
+//! The types of `GET /summary` are exchanged between releases, so every field has a default.
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use core::sync::atomic::{AtomicBool, AtomicU64};
 use core::time::Duration;
-use ringrift_client::api::ServiceInfo;
+use ringrift_client::api::summary::{LocalFaults, StallReport, Summary, WorkSetup};
 use ringrift_proto::node::status::{Status, VoteProblem};
 use ringrift_proto::stalls::Stall;
 use ringrift_proto::time::{Instant, millis_u32};
 use ringrift_wire::NodeId;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-use super::leader_work::{WorkOutage, WorkPlacement, WorkSetup, WorkSummary};
-use super::stuck_holder::StuckHolder;
+use super::leader_work::{WorkOutage, WorkPlacement};
 use super::work_run::WorkRun;
 
 /// The route at which a node serves its [`SummaryResponse`].
@@ -75,7 +73,7 @@ pub struct SummaryResponse {
     /// The locks of the node's enabled `ringrift-lock@` units. Only for [`Topic::Faults`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub enabled_locks: Vec<String>,
-    /// The node's leader work. Only for [`Topic::Faults`], and not from 0.7.0 or earlier.
+    /// The node's leader work. Only for [`Topic::Faults`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub work: Option<WorkSetup>,
     /// The current leader's summary, if the node has a recent one.
@@ -89,133 +87,79 @@ impl SummaryResponse {
     #[must_use]
     pub fn version(&self, topic: Topic) -> u64 {
         match topic {
-            Topic::Summary => Summary::version(self.summary.as_ref()),
+            Topic::Summary => summary_version(self.summary.as_ref()),
             Topic::Faults => version_of(&(&self.faults, &self.enabled_locks, self.work)),
         }
     }
 }
 
-/// The faults that only the affected node can see.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct LocalFaults {
-    /// Why programs that a leader needs cannot be executed, one clause each.
-    pub broken_programs: Vec<String>,
-    /// Why the node is unhealthy.
-    pub unhealthy: Option<String>,
-    /// Whether it is unhealthy only because its leader-only check failed while it led, so that it may
-    /// relieve a leader whose program keeps exiting. Not from 0.9.0 or earlier.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
-    pub is_last_resort: bool,
-    /// Why the lock table cannot be written.
-    pub lock_table_error: Option<String>,
-    /// Why the vote store cannot be written.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub store_error: Option<String>,
-    /// The recent stalls that have cost the node its leadership or a virtual IP.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub stalls: Vec<StallReport>,
+pub(crate) fn stall_report(stall: &Stall) -> StallReport {
+    let length_ms = millis_u32(stall.length);
+    StallReport { lock: stall.lock.map(|lock| lock.to_string()), length_ms }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StallReport {
-    /// The service whose address was interrupted, or `None` if the leader was deposed.
-    pub lock: Option<String>,
-    pub length_ms: u32,
-}
-
-impl From<&Stall> for StallReport {
-    fn from(stall: &Stall) -> Self {
-        let length_ms = millis_u32(stall.length);
-        Self { lock: stall.lock.map(|lock| lock.to_string()), length_ms }
+/// Returns the version of a summary, or of its absence.
+#[must_use]
+pub fn summary_version(summary: Option<&Summary>) -> u64 {
+    let mut timeless = summary.cloned();
+    if let Some(summary) = &mut timeless {
+        summary.age_seconds = 0.0;
+        update_durations(summary, |seconds, _| *seconds = 0.0);
     }
+    version_of(&timeless)
 }
 
-/// The state of the work in the whole cluster. Durations are as of `age_seconds` ago.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Summary {
-    pub leader_id: String,
-    pub term: u64,
-    pub age_seconds: f64,
-    pub virtual_ip: Option<VirtualIp>,
-    /// `None` if the leader, or the voter that relays its summary, runs 0.7.0 or earlier.
-    pub work: Option<WorkSummary>,
-    /// The reachable voters, including the leader.
-    pub voters: BTreeMap<String, VoterSummary>,
-    /// The hosts that have told the leader that they are cut off from the tailnet.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub stranded: Vec<String>,
-    pub commit_stall: Option<CommitStall>,
-    /// `None` until the leader has recovered the lock table.
-    pub table: Option<TableSummary>,
+/// Advances the durations of a summary by `elapsed`, during which nothing else has changed.
+pub fn advance(summary: &mut Summary, elapsed: Duration) {
+    update_durations(summary, |seconds, trend| {
+        let advanced = match trend {
+            Trend::Rising => duration(*seconds) + elapsed,
+            Trend::Falling => duration(*seconds).saturating_sub(elapsed),
+            Trend::Renewed => return,
+        };
+        *seconds = (advanced.as_secs_f64() * 1e3).round() / 1e3;
+    });
 }
 
-impl Summary {
-    /// Returns the version of a summary, or of its absence.
-    #[must_use]
-    pub fn version(summary: Option<&Self>) -> u64 {
-        let mut timeless = summary.cloned();
-        if let Some(summary) = &mut timeless {
-            summary.age_seconds = 0.0;
-            summary.update_durations(|seconds, _| *seconds = 0.0);
+fn update_durations(summary: &mut Summary, update: impl Fn(&mut f64, Trend)) {
+    for voter in summary.voters.values_mut() {
+        if let Some(seconds) = &mut voter.unacknowledged_seconds {
+            update(seconds, Trend::Rising);
         }
-        version_of(&timeless)
+        if let Some(seconds) = &mut voter.lagging_seconds {
+            update(seconds, Trend::Rising);
+        }
+    }
+    if let Some(stall) = &mut summary.commit_stall {
+        update(&mut stall.seconds, Trend::Rising);
     }
 
-    /// Advances the durations by `elapsed`, during which nothing else has changed.
-    pub fn advance(&mut self, elapsed: Duration) {
-        self.update_durations(|seconds, trend| {
-            let advanced = match trend {
-                Trend::Rising => duration(*seconds) + elapsed,
-                Trend::Falling => duration(*seconds).saturating_sub(elapsed),
-                Trend::Renewed => return,
-            };
-            *seconds = (advanced.as_secs_f64() * 1e3).round() / 1e3;
-        });
+    if let Some(work) = &mut summary.work {
+        if let Some(seconds) = &mut work.running_seconds {
+            update(seconds, Trend::Rising);
+        }
+        if let Some(seconds) = &mut work.unserved_seconds {
+            update(seconds, Trend::Rising);
+        }
+        if let Some(streak) = &mut work.failures.streak {
+            update(&mut streak.seconds, Trend::Rising);
+        }
     }
 
-    fn update_durations(&mut self, update: impl Fn(&mut f64, Trend)) {
-        for voter in self.voters.values_mut() {
-            if let Some(seconds) = &mut voter.unacknowledged_seconds {
-                update(seconds, Trend::Rising);
-            }
-            if let Some(seconds) = &mut voter.lagging_seconds {
-                update(seconds, Trend::Rising);
-            }
-        }
-        if let Some(stall) = &mut self.commit_stall {
-            update(&mut stall.seconds, Trend::Rising);
-        }
-
-        if let Some(work) = &mut self.work {
-            if let Some(seconds) = &mut work.running_seconds {
-                update(seconds, Trend::Rising);
-            }
-            if let Some(seconds) = &mut work.unserved_seconds {
-                update(seconds, Trend::Rising);
-            }
-            if let Some(streak) = &mut work.failures.streak {
-                update(&mut streak.seconds, Trend::Rising);
-            }
-        }
-
-        let Some(table) = &mut self.table else { return };
-        if let Some(quarantine) = &mut table.quarantine {
-            update(&mut quarantine.seconds_left, Trend::Falling);
-        }
-        for outage in &mut table.services.outages {
-            update(&mut outage.seconds, Trend::Rising);
-        }
-        for held in &mut table.locks {
-            update(&mut held.since_seconds, Trend::Rising);
-            if let Some(seconds) = &mut held.silent_seconds {
-                update(seconds, Trend::Rising);
-                update(&mut held.seconds_left, Trend::Falling);
-            } else {
-                update(&mut held.seconds_left, Trend::Renewed);
-            }
+    let Some(table) = &mut summary.table else { return };
+    if let Some(quarantine) = &mut table.quarantine {
+        update(&mut quarantine.seconds_left, Trend::Falling);
+    }
+    for outage in &mut table.services.outages {
+        update(&mut outage.seconds, Trend::Rising);
+    }
+    for held in &mut table.locks {
+        update(&mut held.since_seconds, Trend::Rising);
+        if let Some(seconds) = &mut held.silent_seconds {
+            update(seconds, Trend::Rising);
+            update(&mut held.seconds_left, Trend::Falling);
+        } else {
+            update(&mut held.seconds_left, Trend::Renewed);
         }
     }
 }
@@ -235,265 +179,6 @@ fn version_of(content: &impl Serialize) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(&serde_json::to_vec(content).unwrap_or_default());
     hasher.finish() >> (u64::BITS - f64::MANTISSA_DIGITS)
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct VirtualIp {
-    pub address: String,
-    /// The leader, if the address is assigned to its machine.
-    pub holder: Option<String>,
-    /// Whether the address is unassigned only because the leader is new.
-    pub is_pending: bool,
-}
-
-/// A voter as the leader sees it. Transient conditions are left out.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct VoterSummary {
-    #[serde(flatten)]
-    pub faults: LocalFaults,
-    /// Why the leader cannot fetch `faults`.
-    pub fetch_error: Option<String>,
-    /// For how long the voter has not acknowledged the leader's heartbeats.
-    pub unacknowledged_seconds: Option<f64>,
-    /// For how long its copy of the lock table has been behind the leader's.
-    pub lagging_seconds: Option<f64>,
-}
-
-/// A change to the lock table that a majority of the voters has not stored.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct CommitStall {
-    pub seconds: f64,
-    /// The voters that have not stored it.
-    pub voters: Vec<String>,
-}
-
-/// The lock table. Each list is truncated, and its count covers the whole table.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TableSummary {
-    pub quarantine: Option<Quarantine>,
-    pub lock_count: usize,
-    pub silent_lock_count: usize,
-    /// Whether there are silent locks, and each has a dead non-voting holder and a reachable waiter.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
-    pub takeover_pending: bool,
-    /// The held locks, those with a silent holder first.
-    pub locks: Vec<HeldLock>,
-    pub failed_job_count: usize,
-    /// The jobs whose latest run failed, most recent first.
-    pub failed_jobs: Vec<FailedJob>,
-    /// Set if the job history is close to one of its limits.
-    pub full_history: Option<HistoryUsage>,
-    pub services: ServicesSummary,
-}
-
-/// The services, and their faults. Transient faults are left out.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ServicesSummary {
-    pub count: usize,
-    /// The first services, those with a fault first. They include all that `down`, `no_failover`
-    /// and `addresses_differ` name, except one that has just lost its last candidate.
-    pub listed: Vec<ServiceInfo>,
-    /// The services that have no healthy machine, or have not been served for their allowance.
-    pub down: Affected<String>,
-    /// The details of the latter, as far as `down` names them.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub outages: Vec<Outage>,
-    /// The `listed` services that `down` counts, but has no room to name.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub also_down: Vec<String>,
-    /// The services that work, but that no other machine could take over.
-    pub no_failover: Affected<String>,
-    /// The services whose candidates disagree about the addresses.
-    pub addresses_differ: Affected<String>,
-    /// The services with a machine that lacks the `--claim` that another one has.
-    pub missing_claims: Affected<MissingClaim>,
-    pub shared_addresses: Affected<SharedAddress>,
-    /// The services with an address that a waiter cannot reach.
-    pub unreachable: Affected<UnreachableAddress>,
-    /// The services whose holder cannot keep the addresses assigned.
-    pub lapsing: Affected<LapsingService>,
-    /// The services in which two machines have the same position in `--prefer`.
-    pub tied_preferences: Affected<TiedPreference>,
-    /// The installed services that have neither a holder nor a waiter. They are not `listed`.
-    pub stopped: Affected<StoppedService>,
-    /// The services with a machine on which `--claim` fails.
-    pub failing_claims: Affected<FailingClaim>,
-    /// The locks whose program keeps failing on every machine. They need not be `listed`.
-    pub crash_loops: Affected<String>,
-    /// The locks that are kept for a process that cannot be killed, including plain locks and jobs.
-    pub stuck: Affected<StuckHolder>,
-    /// Why an automatic TTL exceeds the minimum and how to shorten it, in full sentences.
-    pub ttl_note: Option<String>,
-}
-
-impl ServicesSummary {
-    /// Returns the names of the services that are reported as down, as far as the summary has them.
-    pub fn down_locks(&self) -> impl Iterator<Item = &String> {
-        let stopped = self.stopped.first.iter().map(|stopped| &stopped.lock);
-        self.down.first.iter().chain(&self.also_down).chain(stopped)
-    }
-
-    /// Returns the stuck holders that the summary names, whatever the leader's release.
-    pub(crate) fn stuck_holders(&self) -> Vec<StuckHolder> {
-        let mut holders = self.stuck.first.clone();
-        for holder in self.listed.iter().filter_map(StuckHolder::from_service) {
-            if !holders.contains(&holder) {
-                holders.push(holder);
-            }
-        }
-        holders
-    }
-}
-
-/// The number of items that have some fault, and the first few of them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Affected<T> {
-    pub count: usize,
-    pub first: Vec<T>,
-}
-
-/// A service that has not been served for its allowance.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Outage {
-    pub lock: String,
-    /// Counted from the election at the earliest.
-    pub seconds: f64,
-    pub cause: Unserved,
-}
-
-/// Why a service is not served at the moment.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Unserved {
-    NoHolder,
-    /// The holder has stopped renewing.
-    Silent,
-    /// The holder has no address, although another candidate has one.
-    NoAddress,
-    /// The holder has no claim, although another candidate has one.
-    NoClaim,
-    Unhealthy,
-    /// The holder has not received a grant in time to use it.
-    Unused,
-    Assigning,
-    Starting,
-    Claiming,
-    Stopping,
-    /// A cause that only a later release knows.
-    #[default]
-    #[serde(other)]
-    Other,
-}
-
-/// A machine on which the claim of a service fails.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct FailingClaim {
-    pub lock: String,
-    pub node: String,
-}
-
-/// Two machines of a service, only one of which has `--claim`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct MissingClaim {
-    pub lock: String,
-    pub missing_on: String,
-    pub present_on: String,
-}
-
-/// A service whose renewals arrive too late to keep its addresses assigned.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct LapsingService {
-    pub lock: String,
-    pub holder: String,
-}
-
-/// An address that has more than one claimant.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SharedAddress {
-    pub address: String,
-    pub services: Affected<String>,
-    /// Whether it is also the leader's virtual IP.
-    pub is_leaders: bool,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct UnreachableAddress {
-    pub lock: String,
-    pub address: String,
-    pub holder: String,
-    /// The first waiter that gets no reply.
-    pub waiter: String,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TiedPreference {
-    pub lock: String,
-    pub nodes: [String; 2],
-    /// Counted from 0.
-    pub position: u8,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StoppedService {
-    pub lock: String,
-    /// The voters on which its unit is enabled.
-    pub enabled_on: Vec<String>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Quarantine {
-    pub seconds_left: f64,
-    /// The cause, as a clause.
-    pub cause: String,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct HeldLock {
-    pub lock: String,
-    pub holder: String,
-    pub token: u64,
-    pub since_seconds: f64,
-    pub seconds_left: f64,
-    /// The time since the last renewal, if that is long enough for the holder to count as silent.
-    pub silent_seconds: Option<f64>,
-    pub waiter_count: usize,
-    /// The first nodes in the queue.
-    pub waiting: Vec<String>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct FailedJob {
-    pub job: String,
-    pub user: String,
-    pub node: String,
-    pub outcome: String,
-    pub exit_status: Option<u8>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct HistoryUsage {
-    /// The user whose limit this is; `None` for the limit of the whole cluster.
-    pub user: Option<String>,
-    pub jobs: usize,
-    pub limit: usize,
 }
 
 /// What this node has learned from one leader. The driver starts afresh when the leader changes.
@@ -558,7 +243,7 @@ pub struct SummaryFeed {
     pub is_last_resort: AtomicBool,
     /// The run that an operator has last asked this node for.
     pub work_run: ArcSwapOption<WorkRun>,
-    /// See [`WorkSummary::restarted_in_term`]; zero means `None`.
+    /// See `WorkSummary::restarted_in_term`; zero means `None`.
     pub restarted_in_term: AtomicU64,
     /// When this node last executed or learned of a `work stop`.
     pub(crate) work_stopped_at: ArcSwapOption<Instant>,
@@ -575,7 +260,7 @@ impl SummaryFeed {
 
     /// Replaces the summary, and ends the long polls for any other version.
     pub fn store(&self, latest: LatestSummary) {
-        let version = Summary::version(latest.summary.as_ref().map(|(summary, _)| summary));
+        let version = summary_version(latest.summary.as_ref().map(|(summary, _)| summary));
         self.latest.store(Arc::new(latest));
         self.set_version(Topic::Summary, version);
     }
@@ -620,7 +305,10 @@ pub fn duration(seconds: f64) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::leader_work::{FailureStreak, RecentFailures};
+    use ringrift_client::api::summary::{
+        CommitStall, FailureStreak, HeldLock, Outage, Quarantine, RecentFailures, ServicesSummary,
+        TableSummary, VoterSummary, WorkSummary,
+    };
 
     /// Returns a summary in which every duration has been running for `elapsed` seconds.
     fn summary_after(elapsed: f64) -> Summary {
@@ -662,13 +350,13 @@ mod tests {
     #[test]
     fn advanced_summary_equals_a_fresh_one() {
         let mut summary = summary_after(0.0);
-        summary.advance(Duration::from_secs(3_600));
+        advance(&mut summary, Duration::from_secs(3_600));
         assert_eq!(summary, summary_after(3_600.0));
     }
 
     #[test]
     fn version_ignores_durations_but_not_their_presence() {
-        let version = |summary| Summary::version(Some(&summary));
+        let version = |summary| summary_version(Some(&summary));
         let mut later = Summary { age_seconds: 5.0, ..summary_after(60.0) };
         assert_eq!(version(summary_after(0.0)), version(later.clone()));
         later.table.as_mut().unwrap().locks[0].silent_seconds = None;

@@ -1,47 +1,28 @@
 //! The conclusions that `status` and the web page both show. The node draws them, so that the two
 //! cannot disagree.
 
-use ringrift_client::api::{StatusResponse, VoterInfo};
-use serde::{Deserialize, Serialize};
+use ringrift_client::api::{StatusResponse, Verdicts, VoterInfo};
 use std::collections::BTreeMap;
 
 use super::Snapshot;
-use super::summary::Summary;
-use super::work_run::StopReport;
+use super::leader_work::state_word;
+use super::work_run::stop_report;
 
-/// The field `verdicts` of `/status`, which nodes up to 1.0.0 lack.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Verdicts {
-    /// Why no other voter could replace the leader now, as a clause.
-    pub(crate) no_failover: Option<String>,
-    /// The [current vote](current_vote) of each voter that has one.
-    pub(crate) votes: BTreeMap<String, String>,
-    /// The state of the leader's work, in one word.
-    pub(crate) work: Option<String>,
-    pub(crate) work_stop: Option<StopReport>,
-}
-
-impl Verdicts {
-    pub(crate) fn new(
-        context: &Snapshot<'_>,
-        status: &StatusResponse,
-        summary: Option<&Summary>,
-    ) -> Self {
-        let mut votes = BTreeMap::new();
-        for (id, voter) in status.voters.iter() {
-            if let Some(vote) = current_vote(status, voter) {
-                votes.insert(id.clone(), vote.to_owned());
-            }
+/// Draws the conclusions from the other fields of `status`.
+pub(crate) fn verdicts(context: &Snapshot<'_>, status: &StatusResponse) -> Verdicts {
+    let mut votes = BTreeMap::new();
+    for (id, voter) in status.voters.iter() {
+        if let Some(vote) = current_vote(status, voter) {
+            votes.insert(id.clone(), vote.to_owned());
         }
+    }
 
-        let work = summary.and_then(|summary| summary.work.as_ref());
-        Self {
-            no_failover: no_failover_reason(context).map(str::to_owned),
-            votes,
-            work: work.and_then(|work| work.state.word()).map(str::to_owned),
-            work_stop: StopReport::of(context),
-        }
+    let work = status.summary.as_ref().and_then(|summary| summary.work.as_ref());
+    Verdicts {
+        no_failover: no_failover_reason(context).map(str::to_owned),
+        votes,
+        work: work.and_then(|work| state_word(work.state)).map(str::to_owned),
+        work_stop: stop_report(context),
     }
 }
 

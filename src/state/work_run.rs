@@ -2,6 +2,7 @@
 //!
 //! These types are the bodies of `/work`, and are exchanged between releases.
 
+use ringrift_client::api::StopReport;
 use serde::{Deserialize, Serialize};
 use std::time::UNIX_EPOCH;
 
@@ -36,7 +37,7 @@ pub struct WorkResponse {
     pub run: Option<WorkRun>,
     /// How long the run may take to serve, if it is healthy.
     pub allowance_seconds: f64,
-    /// Why the latest `on_lose` on that node failed, until an operator clears it. Not from 1.1.0.
+    /// Why the latest `on_lose` on that node failed, until an operator clears it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_lose_failure: Option<String>,
 }
@@ -49,7 +50,7 @@ pub struct WorkRun {
     pub state: RunState,
     /// What the run is waiting for, or the evidence for its outcome, as a clause.
     pub detail: String,
-    /// The term of the latest `work stop` on that node. Not from 1.1.0.
+    /// The term of the latest `work stop` on that node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped_in_term: Option<u64>,
 }
@@ -86,28 +87,12 @@ pub enum RunState {
     Pending,
 }
 
-/// A stop of the leader's work, as of the responding node's clock.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StopReport {
-    /// For how long the work has been stopped.
-    pub seconds: u64,
-    /// The age at which the stop is overdue.
-    pub planned_seconds: u64,
-}
-
-impl StopReport {
-    /// Returns the stop in this node's voter set, if there is one.
-    pub(crate) fn of(context: &Snapshot<'_>) -> Option<Self> {
-        let stop = context.view.status.voter_set.work_stop?;
-        let now_unix = context.wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        Some(Self {
-            seconds: now_unix.saturating_sub(stop.since_unix),
-            planned_seconds: stop.overdue_unix.saturating_sub(stop.since_unix),
-        })
-    }
-
-    pub(crate) const fn is_overdue(self) -> bool {
-        self.seconds > self.planned_seconds
-    }
+/// Returns the stop in this node's voter set, if there is one.
+pub(crate) fn stop_report(context: &Snapshot<'_>) -> Option<StopReport> {
+    let stop = context.view.status.voter_set.work_stop?;
+    let now_unix = context.wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    Some(StopReport {
+        seconds: now_unix.saturating_sub(stop.since_unix),
+        planned_seconds: stop.overdue_unix.saturating_sub(stop.since_unix),
+    })
 }

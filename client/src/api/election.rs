@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::timeline::Timeline;
 use super::{ByName, Ineligibility, Vote};
 
 /// The response to `GET /election/status`.
@@ -48,6 +49,9 @@ pub struct ElectionStatusResponse {
     pub drained: bool,
     /// Recent elections, newest first.
     pub last_elections: Vec<ElectionRecord>,
+    /// Only with `?timeline=SCOPE`: the past leaders.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<Timeline>,
 }
 
 impl ElectionStatusResponse {

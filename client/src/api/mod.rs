@@ -44,6 +44,8 @@ mod operator;
 mod probes;
 mod services;
 mod status;
+pub mod summary;
+pub mod timeline;
 mod voters;
 
 use indexmap::IndexMap;
@@ -77,8 +79,8 @@ pub use services::{Evidence, Health, ServiceReport, Stage};
 pub use status::{
     AdvertisedAddress, CommandExit, ComparedField, ConfigVersion, GossipKeys, KnownPeer,
     LeaderConsensus, LeadershipConsistency, LostLeader, NextLeader, NodeSummary, PartitionInfo,
-    PeerInfo, Problem, ShadowInfo, StatusResponse, VoteStoreInfo, VoterHealth, VoterInfo,
-    VoterReach, WorkInfo,
+    PeerInfo, Problem, ShadowInfo, StatusResponse, StopReport, Verdicts, VoteStoreInfo,
+    VoterHealth, VoterInfo, VoterReach, WorkInfo,
 };
 
 pub use voters::{NextVoter, StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse};

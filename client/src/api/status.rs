@@ -1,8 +1,10 @@
 //! `GET /status`: a node's complete view of the cluster.
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 
+use super::summary::Summary;
 use super::{
     ByName, Ineligibility, LeaseMode, LockInfo, MemberState, OldNodeFields, OldStatusFields,
     ProblemCode, Severity,
@@ -142,6 +144,17 @@ pub struct StatusResponse {
     /// lists them on every node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<LockInfo>,
+    /// The state of the work in the whole cluster; `None` while it is not known.
+    pub summary: Option<Summary>,
+    /// The node's conclusions from the other fields.
+    pub verdicts: Verdicts,
+    /// This node's `election.lease_memory`, which a node started with `--join` adopts.
+    pub lease_memory: String,
+    /// Why `lease_memory` has this value.
+    pub lease_memory_reason: String,
+    /// The access settings in the section `http`, which a node started with `--join` adopts.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub http: Map<String, Value>,
     /// Always 0. This field and the following ones exist for clients of the Python orchestrator.
     pub work_queue_size: u64,
     /// Always 0.
@@ -479,6 +492,10 @@ pub struct GossipKeys {
     pub plaintext: Option<String>,
     /// The public IDs of the keys. The first key is used for encryption.
     pub keys: Vec<String>,
+    /// The IDs of the keys in the key file, which differ from `keys` until it is reloaded. Empty if
+    /// the file is unusable.
+    #[serde(default)]
+    pub keys_in_file: Vec<String>,
 }
 
 /// The state of the leader hooks and command.
@@ -543,4 +560,39 @@ pub struct ComparedField {
     pub agrees: bool,
     /// How long the values have differed.
     pub disagrees_seconds: Option<f64>,
+}
+
+/// The conclusions that `status` and the web page both show. The node draws them, so that the two
+/// cannot disagree.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct Verdicts {
+    /// Why no other voter could replace the leader now, as a clause.
+    pub no_failover: Option<String>,
+    /// The vote of each voter, unless it is from an earlier term or lost the election.
+    pub votes: BTreeMap<String, String>,
+    /// The state of the leader's work, in one word.
+    pub work: Option<String>,
+    /// Set while an operator has stopped the leader's work.
+    pub work_stop: Option<StopReport>,
+}
+
+/// A stop of the leader's work, as of the responding node's clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct StopReport {
+    /// For how long the work has been stopped.
+    pub seconds: u64,
+    /// The age at which the stop is overdue.
+    pub planned_seconds: u64,
+}
+
+impl StopReport {
+    /// Returns whether the work has been stopped for longer than planned.
+    #[must_use]
+    pub const fn is_overdue(self) -> bool {
+        self.seconds > self.planned_seconds
+    }
 }

@@ -1,4 +1,3 @@
 //! Routes and JSON fields for clients of earlier releases and of the Python orchestrator.
 
-pub mod fields;
 pub mod orchestrator;

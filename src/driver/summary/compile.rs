@@ -3,6 +3,10 @@
 use core::cmp::Reverse;
 use core::net::IpAddr;
 use core::time::Duration;
+use ringrift_client::api::summary::{
+    CommitStall, FailedJob, HeldLock, HistoryUsage, Quarantine, ServicesSummary, Summary,
+    TableSummary, VirtualIp, VoterSummary,
+};
 use ringrift_proto::locks::{
     Jobs, MAX_JOBS, MAX_JOBS_PER_USER, MAX_UNPRIVILEGED_JOBS, STALE_AFTER,
 };
@@ -18,10 +22,7 @@ use super::services::Tracker;
 use super::stopped::StoppedTracker;
 use crate::state::services::is_holder_silent;
 use crate::state::succession::electorate;
-use crate::state::summary::{
-    CommitStall, FailedJob, HeldLock, HistoryUsage, MAX_LISTED_LOCKS, Quarantine, ServicesSummary,
-    Summary, SummaryResponse, TableSummary, VirtualIp, VoterSummary,
-};
+use crate::state::summary::{MAX_LISTED_LOCKS, SummaryResponse};
 use crate::telemetry::metrics::jobs::failed_run;
 
 const MAX_LISTED_WAITERS: usize = 5;

@@ -15,6 +15,7 @@ mod subscription;
 use arc_swap::ArcSwap;
 use core::cell::RefCell;
 use core::time::Duration;
+use ringrift_client::api::summary::Summary;
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
@@ -33,7 +34,7 @@ use self::subscription::Subscription;
 use crate::config::local_addrs::machine_has;
 use crate::peer::Peers;
 use crate::state::NodeInfo;
-use crate::state::summary::{self, LatestSummary, Summary, SummaryResponse, Topic};
+use crate::state::summary::{self, LatestSummary, SummaryResponse, Topic};
 use crate::system::clock::{Clock as _, SystemClock, Timer};
 use crate::telemetry::View;
 

@@ -4,12 +4,13 @@
 //! own in order to be reported.
 
 use core::time::Duration;
+use ringrift_client::api::summary::Outage;
 use ringrift_proto::time::Instant;
 use ringrift_wire::Stage;
 
 use super::compile::seconds;
 use crate::state::services::{Service, Verdict};
-use crate::state::summary::{MIN_START_TIMEOUT, Outage};
+use crate::state::summary::MIN_START_TIMEOUT;
 
 #[derive(Debug, Default)]
 pub(super) struct OutageClock {

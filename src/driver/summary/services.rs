@@ -4,6 +4,7 @@ use core::cmp::Reverse;
 use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
+use ringrift_client::api::summary::{Affected, ServicesSummary, SharedAddress};
 use ringrift_proto::locks::{ServiceStatus, TtlCause};
 use ringrift_proto::node::{Electorate, Status};
 use ringrift_proto::time::{Instant, format_duration};
@@ -14,7 +15,7 @@ use super::compile::{Condition, LeaderSetup};
 use super::outage::OutageClock;
 use super::stopped::STOPPED_AFTER;
 use crate::state::services::{Service, Verdict, is_service};
-use crate::state::summary::{Affected, MAX_LISTED_LOCKS, ServicesSummary, SharedAddress};
+use crate::state::summary::MAX_LISTED_LOCKS;
 
 /// How long a service may be without a healthy machine, as while its first checks run.
 const DOWN_AFTER: Duration = Duration::from_secs(10);

@@ -3,6 +3,7 @@
 //! The lock table knows a lock only through its clients, so such a service would just disappear.
 
 use core::time::Duration;
+use ringrift_client::api::summary::{Affected, StoppedService};
 use ringrift_proto::node::status::{LockTableStatus, Status};
 use ringrift_proto::time::Instant;
 use ringrift_wire::{LockName, NodeId};
@@ -10,7 +11,6 @@ use std::collections::BTreeMap;
 
 use super::compile::{Condition, STALL_AFTER};
 use super::services::add;
-use crate::state::summary::{Affected, StoppedService};
 
 /// Long enough for a restart of the unit, and for its clients to find a new leader.
 pub(super) const STOPPED_AFTER: Duration = Duration::from_secs(30);

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Fetched, MIN_INTERVAL};
 use crate::peer::{Peers, Reader};
-use crate::state::summary::{PATH, PollResponse, SummaryResponse, Topic, duration};
+use crate::state::summary::{PATH, PollResponse, SummaryResponse, Topic, advance, duration};
 use crate::system::clock::{Clock as _, SystemClock};
 
 /// Allows for connecting, the handshake and the request at a round-trip time of a second.
@@ -118,7 +118,7 @@ impl LocalCopy {
     fn current(&self, now: Instant) -> SummaryResponse {
         let mut response = self.response.clone();
         if let Some(summary) = &mut response.summary {
-            summary.advance(self.confirmed_at.since(self.compiled_at));
+            advance(summary, self.confirmed_at.since(self.compiled_at));
             summary.age_seconds = now.since(self.confirmed_at).as_secs_f64();
         }
         response

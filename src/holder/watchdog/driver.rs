@@ -4,6 +4,7 @@ use core::time::Duration;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{getpgid, getpgrp};
 use ringrift_client::api::Stage;
+use ringrift_client::api::summary::Survivors;
 use ringrift_client::session::{Config, Grant, Status};
 use ringrift_proto::time::format_duration;
 use rustix::process::Pid;
@@ -18,7 +19,7 @@ use super::{Assignment, Ending, Inbox, launch, tree};
 use crate::config::KillMode;
 use crate::holder::addresses::Addresses;
 use crate::process::descendants::{self, exit_code};
-use crate::state::stuck_holder::Survivors;
+use crate::state::stuck_holder;
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
 
 /// How long to wait for a termination signal after a job exits. A shutdown signals the processes of
@@ -206,7 +207,7 @@ impl<'a> Driver<'a> {
                         is_job: self.config.job.is_some(),
                         processes: tree::describe(&processes()),
                     };
-                    self.stuck.send_replace(Some(survivors.to_string()));
+                    self.stuck.send_replace(Some(stuck_holder::format_reason(&survivors)));
                 }
                 Action::Release(ending) => self.result = Some((ending, false)),
                 Action::Abandon(ending) => {

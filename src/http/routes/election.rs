@@ -42,6 +42,7 @@ pub(crate) fn response(context: &RequestContext<'_>) -> ElectionStatusResponse {
             .iter()
             .map(|election| election_record(context, election))
             .collect(),
+        timeline: None,
     }
 }
 

@@ -2,18 +2,19 @@
 
 use core::time::Duration;
 use hyper::{StatusCode, Uri};
+use ringrift_client::api::ElectionStatusResponse;
+use ringrift_client::api::timeline::Timeline;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::election;
-use crate::compat::http::fields;
 use crate::http::context::RequestContext;
 use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::peer::Reader;
-use crate::state::history::{LocalHistory, MAX_BYTES, Timeline, TimelineResponse, merge, unix_ms};
+use crate::state::history::{LocalHistory, MAX_BYTES, align, merge, unix_ms};
 use crate::state::query::Query;
 
 const PATH: &str = "/election/status";
@@ -37,8 +38,8 @@ impl Server {
             _ => return HttpResponse::bad_request("`timeline` must be `cluster` or `local`"),
         };
 
-        let mut body = fields::merge(&self.with_context(election::response));
-        body["timeline"] = fields::merge(&timeline);
+        let mut body = self.with_context(election::response);
+        body.timeline = Some(timeline);
         HttpResponse::json(StatusCode::OK, &body)
     }
 
@@ -56,7 +57,7 @@ impl Server {
         while let Some(Ok((voter, fetched))) = fetches.join_next().await {
             match fetched {
                 Ok(mut timeline) => {
-                    timeline.align_with(unix_ms((self.shared.wall_clock)()));
+                    align(&mut timeline, unix_ms((self.shared.wall_clock)()));
                     records.insert(voter, timeline.periods);
                 }
                 Err(reason) => {
@@ -90,8 +91,8 @@ async fn fetch(mut reader: Reader) -> Result<Timeline, String> {
     }
 
     match serde_json::from_slice(&body) {
-        Ok(TimelineResponse { timeline: Some(timeline) }) => Ok(timeline),
-        Ok(TimelineResponse { timeline: None }) => Err("it sent no timeline".to_owned()),
+        Ok(ElectionStatusResponse { timeline: Some(timeline), .. }) => Ok(timeline),
+        Ok(_) => Err("it sent no timeline".to_owned()),
         Err(error) => Err(format!("it sent an invalid response: {error}")),
     }
 }

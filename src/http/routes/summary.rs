@@ -6,6 +6,7 @@
 use core::time::Duration;
 use hyper::{StatusCode, Uri};
 use ringrift_client::api::ServiceInfo;
+use ringrift_client::api::summary::Summary;
 use tokio::time::timeout;
 
 use super::leader_wait::LongPoll;
@@ -15,7 +16,7 @@ use crate::http::server::connections::ConnectionSlot;
 use crate::http::server::state::Server;
 use crate::state::query::Query;
 use crate::state::services::describe_all;
-use crate::state::summary::{PollResponse, Summary, SummaryResponse, Topic};
+use crate::state::summary::{PollResponse, SummaryResponse, Topic};
 
 /// Stays below `Limits::exchange`, after which the connection is closed.
 const MAX_WAIT: Duration = Duration::from_secs(20);
@@ -104,8 +105,9 @@ pub(super) fn services(context: &RequestContext<'_>) -> Vec<ServiceInfo> {
 mod tests {
     use super::*;
     use crate::http::fixtures::{context_at, info_of};
-    use crate::state::summary::{LatestSummary, TableSummary};
+    use crate::state::summary::LatestSummary;
     use crate::telemetry::fixtures::{self, NOW};
+    use ringrift_client::api::summary::TableSummary;
 
     #[test]
     fn service_that_is_down_has_no_health_in_the_metrics() {

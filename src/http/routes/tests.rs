@@ -141,9 +141,9 @@ fn status_schema() {
         uptime_seconds float, uptime float, timestamp str,
         cluster str, lease_length float, lease_mode =auto|=fixed, lease_reason str|null, leader_lost {{}}|null, config_version {{}}, network {{}}, partition {{}}, vote_store {{}}, gossip {{}},
         admits_others bool, shadow {{}}|null, problems [],
-        work_queue_size int, active_jobs int, selfplay_jobs int, training_jobs int, local_selfplay_jobs int, swim_raft {{}}, gossip_metrics {{}},
         summary {{}}|null, verdicts {{}},
-        lease_memory =short|=long|null, lease_memory_reason str|null"
+        lease_memory =short|=long, lease_memory_reason str,
+        work_queue_size int, active_jobs int, selfplay_jobs int, training_jobs int, local_selfplay_jobs int, swim_raft {{}}, gossip_metrics {{}}"
     );
     let voter = format!(
         "alive bool, is_self bool, address str, state {STATE}, priority int,

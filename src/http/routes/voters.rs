@@ -204,9 +204,10 @@ fn parse_address(text: &str) -> Result<SocketAddr, HttpResponse> {
 mod tests {
     use super::*;
     use crate::http::fixtures::{context, info};
-    use crate::state::summary::{LatestSummary, Summary, VoterSummary};
+    use crate::state::summary::LatestSummary;
     use crate::telemetry::fixtures::{self, NOW};
     use hyper::StatusCode;
+    use ringrift_client::api::summary::{Summary, VoterSummary};
     use ringrift_proto::node::Status;
     use ringrift_proto::node::status::ReachabilityRow;
 

@@ -20,9 +20,9 @@ use crate::http::context::{RequestContext, seconds};
 use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::peer::Reader;
-use crate::state::leader_work::allowance;
+use crate::state::leader_work::{WorkPart, allowance};
 use crate::state::summary::{duration, truncate};
-use crate::state::work_run::{PATH, RunRequest, RunState, StopReport, StopRequest, WorkResponse};
+use crate::state::work_run::{PATH, RunRequest, RunState, StopRequest, WorkResponse, stop_report};
 use crate::telemetry::work::Phase;
 
 /// How long another node may take to send its report.
@@ -211,7 +211,7 @@ fn leads_without_any_work(context: &RequestContext<'_>) -> bool {
         return false;
     }
     let work = summary::current(context).and_then(|summary| summary.work);
-    work.is_none_or(|work| work.voters.values().all(|setup| setup.main_part().is_none()))
+    work.is_none_or(|work| work.voters.values().all(|&setup| WorkPart::main_of(setup).is_none()))
 }
 
 /// Returns whether the `on_gain` hook is running, or is about to for an earlier restart or start.
@@ -241,7 +241,7 @@ fn was_stopped_within(context: &RequestContext<'_>, period: Duration) -> bool {
     }
 
     // A stop from before this process started has only its wall-clock time, in whole seconds.
-    StopReport::of(context).is_some_and(|stop| stop.seconds < period.as_secs().saturating_sub(1))
+    stop_report(context).is_some_and(|stop| stop.seconds < period.as_secs().saturating_sub(1))
 }
 
 fn describe_stopped_work(context: &RequestContext<'_>) -> String {
@@ -285,7 +285,7 @@ pub(in crate::http) fn report(context: &RequestContext<'_>) -> WorkResponse {
     let lease = context.view.status.election.lease_length;
     WorkResponse {
         node_id: context.node_id(),
-        stop: StopReport::of(context),
+        stop: stop_report(context),
         run: context.info.summary.work_run.load().as_deref().cloned(),
         allowance_seconds: seconds(allowance(&context.info.config, lease)),
         on_lose_failure: context.info.work.load().lose_hook_failure.clone(),

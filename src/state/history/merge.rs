@@ -3,9 +3,10 @@
 //! Terms order the leaderships. The former leader knows best when and why its own ended. Otherwise the
 //! node that followed it longest does, because one that was cut off has recorded an end too early.
 
+use ringrift_client::api::timeline::{Period, PeriodState, Timeline};
 use std::collections::BTreeMap;
 
-use super::{MAX_PERIODS, MIN_GAP_MS, OBSERVED, Period, PeriodState, Timeline};
+use super::{MAX_PERIODS, MIN_GAP_MS, OBSERVED, gap};
 
 /// How long after the voters an observer may learn of the end of a leadership.
 const MAX_LAG_MS: u64 = 15_000;
@@ -17,20 +18,18 @@ struct Account<'a> {
     is_leaders_own: bool,
 }
 
-impl Timeline {
-    /// Converts a record that arrived at `now_unix_ms` to this node's clock. A small difference is the
-    /// time in transit, and correcting it would make the times change with each request.
-    pub(crate) fn align_with(&mut self, now_unix_ms: u64) {
-        if self.now_unix_ms.abs_diff(now_unix_ms) < MIN_GAP_MS {
-            return;
-        }
-        for period in &mut self.periods {
-            for time in [&mut period.since_unix_ms, &mut period.until_unix_ms] {
-                *time = time.saturating_add(now_unix_ms).saturating_sub(self.now_unix_ms);
-            }
-        }
-        self.now_unix_ms = now_unix_ms;
+/// Converts a record that arrived at `now_unix_ms` to this node's clock. A small difference is the
+/// time in transit, and correcting it would make the times change with each request.
+pub(crate) fn align(timeline: &mut Timeline, now_unix_ms: u64) {
+    if timeline.now_unix_ms.abs_diff(now_unix_ms) < MIN_GAP_MS {
+        return;
     }
+    for period in &mut timeline.periods {
+        for time in [&mut period.since_unix_ms, &mut period.until_unix_ms] {
+            *time = time.saturating_add(now_unix_ms).saturating_sub(timeline.now_unix_ms);
+        }
+    }
+    timeline.now_unix_ms = now_unix_ms;
 }
 
 /// Merges the periods that each named node has recorded. The result has the newest first.
@@ -145,15 +144,15 @@ fn describe_gap(observed: &[&Period], since: u64, until: u64) -> Vec<Period> {
     let mut covered_until = since;
     for period in observed.iter().take_while(|period| period.since_unix_ms < until) {
         if period.since_unix_ms.saturating_sub(covered_until) >= MIN_GAP_MS {
-            parts.push(Period::gap(PeriodState::Leaderless, covered_since, covered_until));
-            parts.push(Period::gap(PeriodState::Unknown, covered_until, period.since_unix_ms));
+            parts.push(gap(PeriodState::Leaderless, covered_since, covered_until));
+            parts.push(gap(PeriodState::Unknown, covered_until, period.since_unix_ms));
             covered_since = period.since_unix_ms;
         }
         covered_until = covered_until.max(period.until_unix_ms.min(until));
     }
 
-    parts.push(Period::gap(PeriodState::Leaderless, covered_since, covered_until));
-    parts.push(Period::gap(PeriodState::Unknown, covered_until, until));
+    parts.push(gap(PeriodState::Leaderless, covered_since, covered_until));
+    parts.push(gap(PeriodState::Unknown, covered_until, until));
     parts.retain(|part| part.length_ms() >= MIN_GAP_MS);
     parts
 }

@@ -1,18 +1,17 @@
 //! Who has led when: this node's own record, which outlasts its process, and the merged timeline.
 //!
-//! Nothing decides anything by this history. Its types are stored, and exchanged between releases, so
-//! every field has a default.
+//! Nothing decides anything by this history.
 
 mod merge;
 
+use ringrift_client::api::timeline::{Election, Ending, Period, PeriodState, Timeline};
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::{PastElection, VoteOutcome};
 use ringrift_proto::time::Instant;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(crate) use self::merge::merge;
+pub(crate) use self::merge::{align, merge};
 
 /// The number of periods in a node's record, and in a timeline.
 const MAX_PERIODS: usize = 100;
@@ -26,79 +25,9 @@ const MIN_GAP_MS: u64 = 1_000;
 /// The cause of an election or of its end, if the node has only learned of the result.
 pub(crate) const OBSERVED: &str = "observed";
 
-/// The `timeline` field of `GET /election/status`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Timeline {
-    /// The responding node's clock.
-    pub now_unix_ms: u64,
-    /// Newest first.
-    pub periods: Vec<Period>,
-    /// The voters whose records are missing, each with the reason.
-    pub missing_voters: BTreeMap<String, String>,
-}
-
-/// The part of `GET /election/status?timeline=SCOPE` that 0.7.0 and earlier releases lack.
-#[derive(Debug, Deserialize)]
-pub struct TimelineResponse {
-    pub timeline: Option<Timeline>,
-}
-
-/// One leadership, or the time between two.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Period {
-    pub state: PeriodState,
-    pub leader_id: Option<String>,
-    pub term: Option<u64>,
-    pub since_unix_ms: u64,
-    /// The end, or the last time at which the period is known to have continued.
-    pub until_unix_ms: u64,
-    pub is_current: bool,
-    /// Only the winner knows the details of its election.
-    pub election: Option<Election>,
-    /// Why the leadership ended, if a node has seen it end.
-    pub ended: Option<Ending>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum PeriodState {
-    Led,
-    /// A node was running, and none knew of a leader.
-    Leaderless,
-    /// No node has a record of this time.
-    #[default]
-    #[serde(other)]
-    Unknown,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Election {
-    pub cause: String,
-    pub why: String,
-    pub votes: usize,
-    pub voters: usize,
-    pub duration_seconds: f64,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Ending {
-    pub cause: String,
-    pub why: String,
-}
-
-impl Period {
-    fn gap(state: PeriodState, since_unix_ms: u64, until_unix_ms: u64) -> Self {
-        Self { state, since_unix_ms, until_unix_ms, ..Self::default() }
-    }
-
-    #[must_use]
-    pub const fn length_ms(&self) -> u64 {
-        self.until_unix_ms.saturating_sub(self.since_unix_ms)
-    }
+/// Returns a period without a known leader.
+fn gap(state: PeriodState, since_unix_ms: u64, until_unix_ms: u64) -> Period {
+    Period { state, since_unix_ms, until_unix_ms, ..Period::default() }
 }
 
 /// What this node has observed.
@@ -147,8 +76,7 @@ impl LocalHistory {
         let mut vacant_since = clock.unix_ms(started_at);
         for election in self.won.values() {
             let leadership = leadership(election, clock);
-            let vacancy =
-                Period::gap(PeriodState::Leaderless, vacant_since, leadership.since_unix_ms);
+            let vacancy = gap(PeriodState::Leaderless, vacant_since, leadership.since_unix_ms);
             if vacancy.length_ms() >= MIN_GAP_MS {
                 periods.push(vacancy);
             }
@@ -156,7 +84,7 @@ impl LocalHistory {
             periods.push(leadership);
         }
         if !periods.last().is_some_and(|last| last.is_current) {
-            let vacancy = Period::gap(PeriodState::Leaderless, vacant_since, now_unix_ms);
+            let vacancy = gap(PeriodState::Leaderless, vacant_since, now_unix_ms);
             periods.push(Period { is_current: true, ..vacancy });
         }
 

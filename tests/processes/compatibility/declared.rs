@@ -28,7 +28,7 @@ pub(super) fn items() -> Surface {
     add("events", events());
     add("exit_codes", column(&text("docs/reference/configuration.md"), "exit status"));
     add("environment", environment_variables(&mut program));
-    add("client", client());
+    add("client", client_items("client/src"));
     items
 }
 
@@ -166,10 +166,10 @@ fn environment_variables(program: &mut Command) -> Vec<String> {
     words.filter(is_relevant).map(ToOwned::to_owned).collect()
 }
 
-/// Returns the public items of `ringrift-client`, with their types.
-fn client() -> Vec<String> {
+/// Returns the public items in a directory of `ringrift-client`, with their types.
+fn client_items(directory: &str) -> Vec<String> {
     let mut items = Vec::new();
-    let mut directories = vec![file("client/src")];
+    let mut directories = vec![file(directory)];
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
@@ -179,6 +179,7 @@ fn client() -> Vec<String> {
             }
             let name = path.file_stem().and_then(|stem| stem.to_str()).unwrap();
             let source = fs::read_to_string(&path).unwrap();
+            let source = source.replace(NON_EXHAUSTIVE_FOR_USERS, "#[non_exhaustive]");
             let non_exhaustive = source
                 .split("#[non_exhaustive]\n")
                 .skip(1)
@@ -193,6 +194,10 @@ fn client() -> Vec<String> {
 
 /// The suffix that marks a type that may gain fields or variants.
 const NON_EXHAUSTIVE: &str = ": #[non_exhaustive]";
+
+/// The attribute of the API's types. Only the daemon enables the feature.
+const NON_EXHAUSTIVE_FOR_USERS: &str =
+    r#"#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]"#;
 
 /// Returns the enums that `named_enum!` declares, and their variants.
 ///
@@ -209,8 +214,27 @@ fn named_enums(source: &str) -> Vec<String> {
 }
 
 #[test]
+fn responses_can_gain_fields() {
+    const REQUESTS: [&str; 3] = ["TransferTarget", "TriggerRequest", "VoterChangeRequest"];
+    let items = client_items("client/src/api");
+    let mut structs = Vec::new();
+    for item in &items {
+        if let Some((_, name)) = item.split_once(": pub struct ")
+            && !name.contains(':')
+            && !REQUESTS.contains(&name)
+        {
+            structs.push(item);
+        }
+    }
+    assert!(structs.len() > 80, "{structs:#?}");
+
+    structs.retain(|item| !items.contains(&format!("{item}{NON_EXHAUSTIVE}")));
+    assert!(structs.is_empty(), "these need {NON_EXHAUSTIVE_FOR_USERS}: {structs:#?}");
+}
+
+#[test]
 fn client_items_include_macro_variants_and_the_session() {
-    let items = client();
+    let items = client_items("client/src");
     for expected in [
         r#"codes: pub enum LockState: Yours = "yours""#,
         "codes: pub enum LockState: #[non_exhaustive]",

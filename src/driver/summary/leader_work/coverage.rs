@@ -1,11 +1,12 @@
 //! Compares the work of the voters that may lead.
 
+use ringrift_client::api::summary::WorkSetup;
 use ringrift_proto::election::Succession;
 use ringrift_proto::node::Status;
 use ringrift_wire::{Eligibility, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::state::leader_work::{WorkPart, WorkSetup};
+use crate::state::leader_work::WorkPart;
 
 /// The last report of each voter that may lead. Drained voters count, so that a drain does not change
 /// any verdict.
@@ -39,13 +40,13 @@ impl Coverage {
 
     /// Returns whether at least half of the voters have `part`.
     fn is_required(&self, part: WorkPart) -> bool {
-        let count = self.0.values().flatten().filter(|setup| setup.runs(part)).count();
+        let count = self.0.values().flatten().filter(|&&setup| part.runs_on(setup)).count();
         count > 0 && 2 * count >= self.0.len()
     }
 
     /// Returns a required part of the work that `setup` lacks.
     pub(super) fn missing_part(&self, setup: WorkSetup) -> Option<WorkPart> {
-        WorkPart::ALL.into_iter().find(|&part| !setup.runs(part) && self.is_required(part))
+        WorkPart::ALL.into_iter().find(|&part| !part.runs_on(setup) && self.is_required(part))
     }
 
     /// Returns the voters that are known to lack a required part.
@@ -68,7 +69,7 @@ impl Coverage {
 
         for (&id, &setup) in &self.0 {
             let Some(setup) = setup else { continue };
-            let has_main_part = own.main_part().is_none_or(|part| setup.runs(part));
+            let has_main_part = WorkPart::main_of(own).is_none_or(|part| part.runs_on(setup));
             let has_required_parts = self.missing_part(setup).is_none();
             if !is_complete && has_required_parts {
                 succession.equipped.insert(id);

@@ -4,12 +4,12 @@
 //! everywhere would therefore look served until every voter had been tried.
 
 use core::time::Duration;
+use ringrift_client::api::summary::{RecentFailures, WorkState};
 use ringrift_proto::locks::{CRASH_WINDOW, recovery_time};
 use ringrift_proto::time::Instant;
 use ringrift_wire::{Eligibility, NodeId};
 
 use crate::driver::summary::compile::seconds;
-use crate::state::leader_work::{RecentFailures, WorkState};
 use crate::state::summary::duration;
 use crate::telemetry::View;
 use crate::telemetry::work::{CRASH_LOOP_THRESHOLD, CommandExits, STABLE_AFTER, WorkStatus};

@@ -12,6 +12,7 @@ mod failures;
 
 use core::sync::atomic::Ordering;
 use core::time::Duration;
+use ringrift_client::api::summary::{WorkSetup, WorkState, WorkSummary};
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
 use ringrift_wire::{Eligibility, NodeId};
@@ -23,9 +24,7 @@ use self::failures::FailureTracker;
 use super::compile::{Condition, seconds};
 use crate::config::Config;
 use crate::state::NodeInfo;
-use crate::state::leader_work::{
-    WorkOutage, WorkPlacement, WorkSetup, WorkState, WorkSummary, allowance,
-};
+use crate::state::leader_work::{WorkOutage, WorkPlacement, allowance, work_state};
 use crate::state::summary::{FIRST_SUMMARY_TIMEOUT, duration, truncate};
 use crate::telemetry::View;
 use crate::telemetry::work::{WorkCheck, WorkStatus, describe_exit};
@@ -107,7 +106,7 @@ impl WorkTracker {
         self.record_report(status.node, Some(setup));
         self.voters.retain(|name, _| status.voters.iter().any(|voter| voter.id.as_str() == name));
 
-        let mut state = WorkState::of(&work, now);
+        let mut state = work_state(&work, now);
         let mut reason = describe_obstacle(state, &work, setup, now, self.clock.is_overdue());
         if let Some(part) = Coverage::new(status, &self.voters, setup).missing_part(setup) {
             state = WorkState::Missing;

@@ -1,6 +1,8 @@
+use ringrift_client::api::summary::Summary;
+
 use super::*;
 use crate::http::fixtures::info_of;
-use crate::state::summary::{LatestSummary, Summary};
+use crate::state::summary::LatestSummary;
 use crate::telemetry::fixtures::{self, NOW, VOTERS, id};
 
 const SECOND: Duration = Duration::from_secs(1);

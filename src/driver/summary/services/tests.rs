@@ -1,6 +1,7 @@
+use ringrift_client::api::summary::Unserved;
+
 use super::*;
 use crate::state::succession::electorate;
-use crate::state::summary::Unserved;
 use crate::telemetry::fixtures::{self, NOW, VOTERS, id};
 use ringrift_proto::locks::{CandidateStatus, LockStatus, MAX_LOCKS};
 use ringrift_wire::Health::{Failing, Passing, Unable, Unchecked};

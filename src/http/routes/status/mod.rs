@@ -5,39 +5,19 @@ mod work;
 
 use hyper::StatusCode;
 use ringrift_client::api::{
-    AdvertisedAddress, ConfigVersion, LeaderConsensus, LeadershipConsistency, LeaseMode,
-    LostLeader, NextLeader, OldStatusFields, PartitionInfo, StatusResponse, VoteStoreInfo,
+    AdvertisedAddress, ConfigVersion, GossipKeys, LeaderConsensus, LeadershipConsistency,
+    LeaseMode, LostLeader, NextLeader, OldStatusFields, PartitionInfo, StatusResponse, Verdicts,
+    VoteStoreInfo,
 };
 use ringrift_proto::election::auto_lease::LeaseCause;
 use ringrift_proto::election::names_hash;
 use ringrift_proto::node::status::Health;
-use serde::Serialize;
-use serde_json::{Map, Value};
 
 use super::{locks, summary};
-use crate::compat::http::fields;
 use crate::diagnosis;
 use crate::http::context::{RequestContext, name, names, seconds};
 use crate::http::response::HttpResponse;
-use crate::state::summary::Summary;
-use crate::state::verdicts::Verdicts;
-
-/// The body of `/status`. New fields go here, because the released [`StatusResponse`] cannot gain
-/// any.
-#[derive(Serialize)]
-struct StatusBody<'a> {
-    #[serde(flatten)]
-    status: &'a StatusResponse,
-    /// The state of the work in the whole cluster; `None` while it is not known.
-    summary: Option<Summary>,
-    verdicts: Verdicts,
-    /// This node's `election.lease_memory`, which a node started with `--join` adopts.
-    lease_memory: &'static str,
-    lease_memory_reason: &'static str,
-    /// The access settings, which a node started with `--join` adopts.
-    #[serde(skip_serializing_if = "Map::is_empty")]
-    http: Map<String, Value>,
-}
+use crate::state::verdicts::verdicts;
 
 /// Serves `GET /status`. Only a local user is shown the arguments of the leader's command.
 pub(crate) fn page(
@@ -45,29 +25,14 @@ pub(crate) fn page(
     alive_only: bool,
     is_local_user: bool,
 ) -> HttpResponse {
-    let info = context.info;
     let mut status = response(context, alive_only);
     if is_local_user && let Some(work) = &mut status.work {
-        work.command.clone_from(&info.work.load().command_line);
+        work.command.clone_from(&context.info.work.load().command_line);
     }
-
-    let (lease_memory, lease_memory_reason) = info.config.lease_memory(info.work.load().configured);
-    let summary = summary::current(context);
-    let body = StatusBody {
-        lease_memory: lease_memory.as_str(),
-        lease_memory_reason,
-        status: &status,
-        verdicts: Verdicts::new(context, &status, summary.as_ref()),
-        summary,
-        http: info.config.http.access_keys(),
-    };
-    let mut body = fields::merge(&body);
-    // The released type of `gossip` cannot gain a field either.
-    body["gossip"]["keys_in_file"] = context.keys_in_file().into();
-    HttpResponse::json(StatusCode::OK, &body)
+    HttpResponse::json(StatusCode::OK, &status)
 }
 
-/// Builds the released part of the body. `alive_only` omits unreachable nodes from `peers`.
+/// Builds the response. `alive_only` omits unreachable nodes from `peers`.
 pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> StatusResponse {
     let view = &context.view;
     let info = context.info;
@@ -75,8 +40,9 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
     let reported_leaders = view.leaders_reported();
     let mismatches = context.voters().filter(|voter| voter.set_mismatch);
     let uptime = context.seconds_since(status.started_at);
+    let (lease_memory, lease_memory_reason) = info.config.lease_memory(info.work.load().configured);
 
-    StatusResponse {
+    let mut response = StatusResponse {
         node_id: context.node_id(),
         role: view.role.into_str().to_owned(),
         is_leader: view.is_leader,
@@ -133,7 +99,10 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
         network: advertised_address(context),
         partition: partition(context),
         vote_store: vote_store(context),
-        gossip: info.keys.load().public.clone(),
+        gossip: GossipKeys {
+            keys_in_file: context.keys_in_file(),
+            ..info.keys.load().public.clone()
+        },
         admits_others: info.config.membership.open || info.config.gossip.key_file.is_some(),
         shadow: info
             .shadow
@@ -141,8 +110,15 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
             .map(|shadow| shadow.load().to_api(|at| context.seconds_since(at))),
         problems: diagnosis::problems(context),
         locks: locks::held_locks(context),
+        summary: summary::current(context),
+        verdicts: Verdicts::default(),
+        lease_memory: lease_memory.as_str().to_owned(),
+        lease_memory_reason: lease_memory_reason.to_owned(),
+        http: info.config.http.access_keys(),
         old: OldStatusFields::default(),
-    }
+    };
+    response.verdicts = verdicts(context, &response);
+    response
 }
 
 fn lease_mode(context: &RequestContext<'_>) -> LeaseMode {
@@ -181,7 +157,6 @@ fn leader_election_seconds(context: &RequestContext<'_>) -> Option<f64> {
 fn next_leader(context: &RequestContext<'_>) -> Option<NextLeader> {
     let view = &context.view;
     let next = view.status.election.next_leader?;
-    // A leader that runs 0.2.0 may announce a successor that is down.
     if view.leader.is_none() || !view.is_reachable(next.id) {
         return None;
     }

@@ -1,5 +1,6 @@
+use ringrift_client::api::timeline::Ending;
+
 use super::*;
-use crate::state::history::Ending;
 
 const NOW_MS: u64 = 1_000_000;
 
@@ -10,17 +11,17 @@ fn led(leader: &str, term: u64, since: u64, until: u64, cause: Option<&str>) -> 
         term: Some(term),
         is_current: until * 1_000 == NOW_MS,
         ended: cause.map(|cause| Ending { cause: cause.to_owned(), ..Ending::default() }),
-        ..Period::gap(PeriodState::Led, since * 1_000, until * 1_000)
+        ..gap(PeriodState::Led, since * 1_000, until * 1_000)
     }
 }
 
 fn leaderless(since: u64, until: u64) -> Period {
-    let period = Period::gap(PeriodState::Leaderless, since * 1_000, until * 1_000);
+    let period = gap(PeriodState::Leaderless, since * 1_000, until * 1_000);
     Period { is_current: until * 1_000 == NOW_MS, ..period }
 }
 
 fn unknown(since: u64, until: u64) -> Period {
-    Period::gap(PeriodState::Unknown, since * 1_000, until * 1_000)
+    gap(PeriodState::Unknown, since * 1_000, until * 1_000)
 }
 
 /// Merges the records, and returns the oldest period first.
@@ -90,6 +91,6 @@ fn raised_term_ends_when_its_followers_say() {
 fn skewed_clock_is_corrected() {
     let periods = vec![leaderless(160, 260)];
     let mut ahead = Timeline { now_unix_ms: NOW_MS + 60_000, periods, ..Timeline::default() };
-    ahead.align_with(NOW_MS);
+    align(&mut ahead, NOW_MS);
     assert_eq!(ahead.periods, [leaderless(100, 200)]);
 }
