@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 use tracing::{info, warn};
 
-use crate::compat::log_targets;
 use crate::config::{self, Env, LoadedConfig, token};
 use crate::exit::Failure;
 use crate::net::encryption::keyring::Keyring;
@@ -88,7 +87,7 @@ impl JoinSettings {
         let status = match (fetched, cached) {
             (Ok(response), _) => response,
             (Err(error), Some(cached)) => {
-                info!(target: log_targets::JOIN, error, "using the configuration cached from the last join");
+                info!(error, "using the configuration cached from the last join");
                 return Ok(cached);
             }
             (Err(error), None) => return Err(unavailable(error)),
@@ -109,9 +108,9 @@ impl JoinSettings {
         if let Some(path) = cache
             && let Err(error) = write_cache(&path, &text)
         {
-            warn!(target: log_targets::JOIN, %error, "cannot cache the configuration; a restart will need a reachable node");
+            warn!(%error, "cannot cache the configuration; a restart will need a reachable node");
         }
-        info!(target: log_targets::JOIN, from = status.node_id, "fetched the configuration from another node");
+        info!(from = status.node_id, "fetched the configuration from another node");
         Ok(loaded)
     }
 

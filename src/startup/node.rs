@@ -9,7 +9,6 @@ use tracing::{debug, info, warn};
 use super::join::JoinSettings;
 use super::role::{self, Role, RoleError};
 use super::{labels, preflight, trust};
-use crate::compat::log_targets;
 use crate::config::identity::IdentityError;
 use crate::config::member_options::MemberOptions;
 use crate::config::programs::why_not_executable;
@@ -92,7 +91,7 @@ pub fn run(
     let member = options.load_member_options(&config, labels, env)?;
     if !loaded.unknown_keys.is_empty() {
         let keys = loaded.unknown_keys.join(", ");
-        debug!(target: log_targets::RUN, keys, "unknown keys in the configuration");
+        debug!(keys, "unknown keys in the configuration");
     }
 
     let data_dir = options.resolve_data_dir(&config, me, env)?;
@@ -107,7 +106,7 @@ pub fn run(
 
     let (advertise_addr, option_warnings) = launcher.apply_orchestrator_options(&config, me)?;
     for advice in loaded.warnings.iter().filter(|warning| warning.is_advice()) {
-        info!(target: log_targets::RUN, %advice, "configuration");
+        info!(%advice, "configuration");
     }
     let mut warnings = describe_warnings(&loaded.warnings, config.path.as_deref());
     warnings.extend(preflight::access_warnings(&config, Some(me), env));
@@ -177,13 +176,13 @@ impl NodeOptions<'_> {
 
         // These are only logged: a value that is intended must not become a permanent problem.
         for warning in labels::warnings(&member.labels) {
-            warn!(target: log_targets::RUN, warning, "configuration");
+            warn!(warning, "configuration");
         }
 
         // In a cluster that chooses its own voters, a missing program does not prevent startup.
         if config.election.voter_count > 0 && !member.non_voting {
             for problem in preflight::program_errors(config, env) {
-                warn!(target: log_targets::RUN, problem, "this node could not take over as leader");
+                warn!(problem, "this node could not take over as leader");
             }
         }
         if let Some(command) = &self.command
@@ -191,7 +190,7 @@ impl NodeOptions<'_> {
             && let Some(reason) = why_not_executable(program)
         {
             let problem = format!("cannot run the command of `exec`: {reason}");
-            warn!(target: log_targets::RUN, problem, "this node could not take over as leader");
+            warn!(problem, "this node could not take over as leader");
         }
         Ok(member)
     }

@@ -23,7 +23,6 @@ use super::connections::{ConnectionSlot, Connections};
 use super::dispatch::serve;
 use super::socket::Socket;
 use super::state::Server;
-use crate::compat::log_targets::HTTP_ACCEPT;
 use crate::http::access::peer::{LocalUser, Peer};
 use crate::http::response::HttpResponse;
 use crate::http::routes::starts_with_probe;
@@ -50,7 +49,7 @@ impl Acceptor {
             let (stream, peer) = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    debug!(target: HTTP_ACCEPT, %error, "cannot accept a connection");
+                    debug!(%error, "cannot accept a connection");
                     sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
@@ -101,7 +100,7 @@ impl Acceptor {
         let incoming = match timeout(self.server.limits.head, shared.peers.accept(stream)).await {
             Ok(Ok(incoming)) => incoming,
             Ok(Err(error)) => {
-                return debug!(target: HTTP_ACCEPT, %peer, %error, "node connection refused");
+                return debug!(%peer, %error, "node connection refused");
             }
             Err(_) => return,
         };
@@ -120,7 +119,7 @@ impl Acceptor {
                 let server = Arc::clone(&self.server);
                 let task = self.worker.spawn(async move {
                     if let Err(error) = server.serve_node(incoming, slot).await {
-                        debug!(target: HTTP_ACCEPT, %peer, %error, "node connection ended");
+                        debug!(%peer, %error, "node connection ended");
                     }
                 });
                 self.server.connections.set_task(id, task.abort_handle());
@@ -140,7 +139,7 @@ pub(super) async fn accept_unix(
         let (socket, peer) = match accept_local_user(&listener).await {
             Ok(accepted) => accepted,
             Err(error) => {
-                debug!(target: HTTP_ACCEPT, %error, "cannot accept a connection");
+                debug!(%error, "cannot accept a connection");
                 sleep(ACCEPT_BACKOFF).await;
                 continue;
             }

@@ -24,7 +24,6 @@ use super::client::Client;
 use super::connections::ConnectionSlot;
 use super::socket::Socket;
 use super::state::Server;
-use crate::compat::log_targets::HTTP_DISPATCH;
 use crate::http::access::guard::ConnAddrs;
 use crate::http::access::peer::Peer;
 use crate::http::access::{Access, Caller};
@@ -89,13 +88,13 @@ pub(super) async fn serve(
         tokio::select! {
             result = &mut connection => {
                 if let Err(error) = result {
-                    debug!(target: HTTP_DISPATCH, %peer, %error, "connection failed");
+                    debug!(%peer, %error, "connection failed");
                 }
                 return;
             }
             progress = timeout(limit, progress_updates.changed()) => {
                 if progress.is_err() {
-                    debug!(target: HTTP_DISPATCH, %peer, "connection timed out");
+                    debug!(%peer, "connection timed out");
                     return;
                 }
             }

@@ -11,7 +11,6 @@ use std::time::Instant;
 use std::{fs, io, thread};
 use tracing::{info, warn};
 
-use crate::compat::log_targets;
 use crate::exit::Failure;
 use crate::node_client::target::local;
 use crate::node_client::voters;
@@ -58,7 +57,7 @@ pub fn resume(config: PathBuf, data_dir: &Path) -> io::Result<()> {
     thread::Builder::new().name("replace".to_owned()).spawn(move || {
         retry_until(deadline, &config, old);
         if let Err(error) = fs::remove_file(&marker) {
-            warn!(target: log_targets::REPLACE, %error, "cannot remove the marker of a replacement");
+            warn!(%error, "cannot remove the marker of a replacement");
         }
     })?;
     Ok(())
@@ -68,10 +67,10 @@ fn retry_until(deadline: Instant, config: &Path, old: NodeId) {
     loop {
         thread::sleep(RETRY_INTERVAL);
         match attempt(config, old) {
-            Ok(()) => info!(target: log_targets::REPLACE, %old, "replacement of a node accepted"),
+            Ok(()) => info!(%old, "replacement of a node accepted"),
             Err(_) if Instant::now() < deadline => continue,
             Err(error) => {
-                warn!(target: log_targets::REPLACE, %old, %error, "cannot replace a node; see `voters replace`");
+                warn!(%old, %error, "cannot replace a node; see `voters replace`");
             }
         }
         break;
