@@ -49,11 +49,9 @@
 //! | `demo` | the demo cluster on one machine |
 //! | `cli` | the arguments and the output of the subcommands |
 //!
-//! `compat` holds most of what these layers keep only for earlier releases and for the Python
-//! orchestrator. `internals` re-exports the items that this repository's tests need.
+//! `internals` re-exports the items that this repository's tests need.
 
 mod cli;
-mod compat;
 mod config;
 mod demo;
 mod diagnosis;

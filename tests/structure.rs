@@ -16,9 +16,8 @@ const PROTO_LAYERS: &[&[&str]] = &[
     &["node"],
 ];
 
-/// The modules of `src`. Each submodule of `compat` is in the layer of the module that it extends.
+/// The modules of `src`, lowest layer first.
 const DAEMON_LAYERS: &[&[&str]] = &[
-    &["log_targets", "names"],
     &["config"],
     &["telemetry"],
     &["system"],
@@ -28,7 +27,7 @@ const DAEMON_LAYERS: &[&[&str]] = &[
     &["diagnosis"],
     &["http"],
     &["process"],
-    &["forward", "shadow", "work"],
+    &["forward", "work"],
     &["driver"],
     &["exit"],
     &["terminal"],
@@ -63,7 +62,6 @@ fn imported_modules(line: &str, depth: usize) -> Vec<&str> {
     let mut modules = Vec::new();
     for prefix in ["crate::".to_owned(), "super::".repeat(depth)] {
         for path in line.split(&prefix).skip(1) {
-            let path = path.strip_prefix("compat::").unwrap_or(path);
             let items =
                 path.strip_prefix('{').map_or(vec![path], |group| group.split(',').collect());
             modules
@@ -78,8 +76,10 @@ fn upward_imports(layers: &[&[&str]], file: &str, source: &str) -> Vec<String> {
     let layer = |module: &str| layers.iter().position(|layer| layer.contains(&module));
     let mut path: Vec<&str> = file.trim_end_matches(".rs").split('/').collect();
     path.retain(|name| !["mod", "lib"].contains(name));
-    let module = path.iter().find(|&&name| name != "compat");
-    let Some(&module) = module.filter(|_| !path.contains(&"tests")) else { return Vec::new() };
+    let Some(&module) = path.first() else { return Vec::new() };
+    if path.contains(&"tests") {
+        return Vec::new();
+    }
     let Some(own_layer) = layer(module) else {
         return vec![format!("{file}: add `{module}` to a layer in tests/structure.rs")];
     };
@@ -119,10 +119,8 @@ fn layering_check_detects_upward_imports() {
         ("http/mod.rs", "use super::driver;", 1),
         ("http/route.rs", "fn f(driver: super::super::driver::Driver) {}", 1),
         ("peer/dial.rs", "use crate::store::Store;", 1),
-        ("http/route.rs", "use crate::compat::cli::Args;", 1),
-        ("compat/config.rs", "use crate::http::Route;", 1),
         ("unknown/mod.rs", "", 1),
-        ("http/route.rs", "use super::work; use crate::compat::http::Fields;", 0),
+        ("http/route.rs", "use super::work; use crate::http::Fields;", 0),
         ("http/route.rs", "// crate::driver\nmod tests {\nuse crate::driver;", 0),
     ] {
         assert_eq!(upward_imports(DAEMON_LAYERS, file, source).len(), expected, "{file}: {source}");

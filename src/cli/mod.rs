@@ -24,10 +24,12 @@ mod locks;
 mod man;
 mod members;
 mod operator;
+mod orchestrator;
 mod recovery;
 pub(crate) mod run;
 mod services;
 mod setup;
+mod shadow;
 mod status;
 mod target;
 mod voters;
@@ -41,12 +43,12 @@ use self::help::{AFTER_HELP, AFTER_LONG_HELP, LONG_ABOUT};
 use crate::exit::ERROR_PREFIX;
 pub use crate::exit::{Exit, Failure};
 use crate::holder::watchdog;
+use crate::install;
 use crate::install::setup::keygen;
 use crate::process::descendants::REAPER;
 use crate::process::reaper;
 use crate::telemetry::log_queue::write_before_exit;
 use crate::terminal::{print, text};
-use crate::{compat, install};
 
 /// The command-line arguments.
 #[derive(Debug, Parser)]
@@ -176,7 +178,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         return exit_with(reaper::run().map(|()| Exit::Success).map_err(failed));
     }
 
-    match parse(compat::cli::normalize_args(arguments)) {
+    match parse(orchestrator::normalize_args(arguments)) {
         Ok(arguments) => dispatch(arguments.command),
         Err(error) => {
             // clap reports `--help` and `--version` as errors. A closed output is ignored.

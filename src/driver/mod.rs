@@ -11,6 +11,7 @@
 //! | `key_reload.rs` | loads the gossip keys at startup and on request |
 //! | `network_watch.rs` | reports changes of this machine's addresses and routes |
 //! | `receive.rs` | reads incoming datagrams, those from voters first |
+//! | `shadow.rs` | compares a node of `run --shadow` with the Python orchestrator |
 //! | `summary/` | compiles or fetches the state of the work in the whole cluster |
 //!
 //! # Invariants
@@ -28,6 +29,7 @@ mod history;
 pub mod key_reload;
 mod network_watch;
 pub mod receive;
+mod shadow;
 pub mod start;
 pub mod summary;
 

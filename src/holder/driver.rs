@@ -19,11 +19,11 @@ use super::monitor::{AddressMonitor, probe};
 use super::relay;
 use super::task::Task;
 use super::watchdog::STOP_GRACE;
-use crate::compat::log_targets::{CANDIDATE, CLAIM};
 use crate::exit::Failure;
 use crate::process::health_check::ServiceCheck;
 use crate::system::clock::{Clock as _, SystemClock, Timer, sleep_duration};
 use crate::system::systemd::ServiceManager;
+use crate::telemetry::log_targets::{CANDIDATE, CLAIM};
 use crate::terminal::text::sanitize;
 
 /// A candidate and its inputs, which make progress only while [`Driver::step`] is polled.

@@ -22,10 +22,10 @@ use super::driver::Driver;
 use super::notify::{Cause, Notifier};
 use super::outcome::not_acquired;
 use super::watchdog::signals::SignalQueue;
-use crate::compat::log_targets;
 use crate::config::local_addrs::machine_has;
 use crate::exit::Failure;
 use crate::process::virtual_ip::AddressState;
+use crate::telemetry::log_targets;
 use crate::terminal::text::sanitize;
 
 /// How often to look for addresses that the kernel has removed, which no event announces.

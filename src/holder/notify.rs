@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
-use crate::compat::log_targets;
 use crate::node_client::{NodeUrl, get_with_timeout, parse};
 use crate::process::timed_command::TimedCommand;
+use crate::telemetry::log_targets;
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 

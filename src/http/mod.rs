@@ -52,12 +52,12 @@
 //! 5. A cross-origin POST never reaches the node, and a cross-origin page cannot read a response.
 
 mod access;
-pub(crate) mod context;
+mod context;
 mod feed;
 #[cfg(test)]
 pub(crate) mod fixtures;
 mod known_locks;
-pub(crate) mod response;
+mod response;
 mod routes;
 mod server;
 mod shared;

@@ -12,6 +12,7 @@ pub(crate) mod member_version;
 mod node_info;
 pub(crate) mod query;
 pub(crate) mod services;
+pub(crate) mod shadow;
 mod snapshot;
 pub(crate) mod stuck_holder;
 pub(crate) mod succession;

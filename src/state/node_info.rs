@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use super::Installation;
 use super::history::LocalHistory;
+use super::shadow::Shadow;
 use super::summary::{SummaryFeed, SummaryResponse, stall_report, truncate};
-use crate::compat::state::Shadow;
 use crate::config::local_addrs::OwnAddress;
 use crate::config::token::Token;
 use crate::config::{Address, Config, HostPriority};

@@ -9,6 +9,7 @@
 //! | `why` | the explanations of `status --why`; the reasons for having no leader come from the protocol crate |
 //! | [`events`] | each event's log line, JSON fields and sentence |
 //! | [`logs`] | the log filter and format |
+//! | [`log_targets`] | the documented log targets |
 //! | [`log_queue`] | the queue in front of standard error |
 //! | [`metrics`] | the metric declarations and their rendering |
 //! | [`tailscale`] | the state of Tailscale on this machine |
@@ -18,6 +19,7 @@ pub mod events;
 #[cfg(test)]
 pub(crate) mod fixtures;
 pub mod log_queue;
+pub mod log_targets;
 pub mod logs;
 pub mod metrics;
 pub mod tailscale;

@@ -21,8 +21,8 @@ use tracing::warn;
 use self::sandbox::Sandbox;
 use super::SELF_EXE;
 use super::reaper::{self, Job};
-use crate::compat::log_targets;
 use crate::system::lock_unit::missing_home;
+use crate::telemetry::log_targets;
 use crate::telemetry::work::describe_exit;
 
 /// The number of trailing bytes of a command's stderr that are kept.

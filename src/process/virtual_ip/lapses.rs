@@ -12,9 +12,9 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::AddressState;
-use crate::compat::log_targets;
 use crate::config::local_addrs::machine_has;
 use crate::system::clock::{Clock as _, SystemClock};
+use crate::telemetry::log_targets;
 
 /// How often an address is looked for once its lifetime may have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -31,10 +31,10 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::descendants::POLL_INTERVAL;
-use crate::compat::log_targets;
 use crate::config::local_addrs::machine_has;
 use crate::system::accounts::LocalAccounts;
 use crate::system::clock::{Clock as _, SystemClock};
+use crate::telemetry::log_targets;
 pub use helper::Helper;
 pub use ringrift_p2p_address::EXPIRY_MARGIN;
 use ringrift_proto::locks::{ADDRESS_MARGIN, MIN_USABLE_GRANT};

@@ -7,10 +7,10 @@ use ringrift_proto::node::status::{MemberStatus, VoterStatus};
 use ringrift_proto::tailscale::SharedLan;
 use ringrift_wire::NodeId;
 
-use crate::compat::http::orchestrator;
 use crate::config::names_a_gpu;
 use crate::diagnosis::peers::{address_refused, conflict};
 use crate::http::context::{RequestContext, millis, name, names};
+use crate::http::routes::orchestrator;
 
 /// Builds the `self` object.
 pub(super) fn self_summary(context: &RequestContext<'_>) -> NodeSummary {

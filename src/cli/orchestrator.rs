@@ -1,10 +1,8 @@
 //! The command line of `p2p_orchestrator`, the Python program that this one replaces.
 //!
 //! Watchdogs, units and scripts start `p2p_orchestrator` by name and look for its process. When
-//! invoked under that name, this binary acts as `run` and accepts the legacy arguments. The
+//! invoked under that name, this binary acts as `run` and accepts the orchestrator's arguments. The
 //! configuration always takes precedence over them.
-
-pub mod shadow;
 
 use clap::Args;
 use ringrift_wire::NodeId;
@@ -15,12 +13,12 @@ use crate::config::{Address, Config, DEFAULT_PORT};
 use crate::exit::Failure;
 use crate::net::advertise_addr::AdvertiseAddr;
 
-/// The legacy name of the binary. An extension such as `.py` may follow.
-const LEGACY_NAME: &str = "p2p_orchestrator";
+/// The orchestrator's name. An extension such as `.py` may follow.
+const PROGRAM_NAME: &str = "p2p_orchestrator";
 
 /// The arguments of `p2p_orchestrator`, besides `--node-id`.
 #[derive(Debug, Default, Args)]
-pub struct CompatArgs {
+pub struct OrchestratorArgs {
     /// Port of this node; must match the configuration
     #[arg(long, value_name = "PORT", hide = true)]
     pub port: Option<u16>,
@@ -41,8 +39,8 @@ pub struct CompatArgs {
     pub ringrift_path: Option<String>,
 }
 
-impl CompatArgs {
-    /// Merges the legacy arguments with `address`, the value of `--address`. Returns the address to
+impl OrchestratorArgs {
+    /// Merges the orchestrator's arguments with `address`, the value of `--address`. Returns the address to
     /// advertise and any warnings.
     ///
     /// # Errors
@@ -97,13 +95,13 @@ impl CompatArgs {
 pub fn normalize_args(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     let binary_name = arguments.first().and_then(|name| Path::new(name).file_name());
-    let is_legacy =
-        binary_name.is_some_and(|name| name.as_encoded_bytes().starts_with(LEGACY_NAME.as_bytes()));
+    let is_orchestrator = binary_name
+        .is_some_and(|name| name.as_encoded_bytes().starts_with(PROGRAM_NAME.as_bytes()));
     let has_subcommand = arguments.get(1).is_some_and(|first| {
         let first = first.as_encoded_bytes();
         !first.starts_with(b"-") || matches!(first, b"--version" | b"-V" | b"--help" | b"-h")
     });
-    if is_legacy && !has_subcommand {
+    if is_orchestrator && !has_subcommand {
         arguments.insert(1, OsString::from("run"));
     }
 
@@ -137,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn legacy_command_lines_run_a_node() {
+    fn orchestrator_command_lines_run_a_node() {
         for line in [
             "/usr/bin/p2p_orchestrator --node-id a --port 8770 --peers \
              100.64.0.1:8770,http://b:8770",
@@ -148,7 +146,8 @@ mod tests {
         ] {
             let args = run_args(line);
             assert_eq!(args.node.as_deref(), Some("a"), "{line}");
-            let (advertised, _) = args.compat.apply(&config(), id("a"), args.address).unwrap();
+            let (advertised, _) =
+                args.orchestrator.apply(&config(), id("a"), args.address).unwrap();
             assert!(
                 advertised.is_none_or(|advertised| advertised.ip.to_string() == "10.0.0.1"),
                 "{line}"
@@ -172,35 +171,35 @@ mod tests {
 
     #[test]
     fn mismatched_port_is_rejected() {
-        let legacy = |port| CompatArgs { port: Some(port), ..Default::default() };
+        let arguments = |port| OrchestratorArgs { port: Some(port), ..Default::default() };
         let config = config();
-        assert!(legacy(8770).apply(&config, id("a"), None).is_ok());
-        assert!(legacy(9).apply(&config, id("b"), None).is_ok());
-        assert!(legacy(8770).apply(&config, id("unlisted"), None).is_ok());
-        let failure = legacy(8770).apply(&config, id("b"), None).unwrap_err();
+        assert!(arguments(8770).apply(&config, id("a"), None).is_ok());
+        assert!(arguments(9).apply(&config, id("b"), None).is_ok());
+        assert!(arguments(8770).apply(&config, id("unlisted"), None).is_ok());
+        let failure = arguments(8770).apply(&config, id("b"), None).unwrap_err();
         assert_eq!(failure.exit, Exit::Usage);
         assert!(failure.to_string().contains("at port 9; set hosts.b.port"), "{failure}");
     }
 
     #[test]
     fn ignored_arguments_give_a_warning() {
-        let legacy = CompatArgs {
+        let arguments = OrchestratorArgs {
             advertise_host: Some("elsewhere.example".to_owned()),
             peers: Some("x".to_owned()),
             ..Default::default()
         };
-        let (advertised, warnings) = legacy.apply(&config(), id("a"), None).unwrap();
+        let (advertised, warnings) = arguments.apply(&config(), id("a"), None).unwrap();
         assert_eq!((advertised, warnings.len()), (None, 2));
         let configured =
-            CompatArgs { advertise_host: Some("b.example".to_owned()), ..Default::default() };
+            OrchestratorArgs { advertise_host: Some("b.example".to_owned()), ..Default::default() };
         assert!(configured.apply(&config(), id("b"), None).unwrap().1.is_empty());
     }
 
     #[test]
     fn address_overrides_advertise_host() {
-        let legacy =
-            CompatArgs { advertise_host: Some("10.0.0.9".to_owned()), ..Default::default() };
+        let arguments =
+            OrchestratorArgs { advertise_host: Some("10.0.0.9".to_owned()), ..Default::default() };
         let address = "10.0.0.8".parse().ok();
-        assert_eq!(legacy.apply(&config(), id("a"), address).unwrap().0, address);
+        assert_eq!(arguments.apply(&config(), id("a"), address).unwrap().0, address);
     }
 }

@@ -9,20 +9,20 @@ use crate::http::response::HttpResponse;
 use crate::state::HostUsage;
 
 /// Removed routes, each with the command that replaces it.
-pub(crate) const GONE: [(&str, &str); 2] = [
+pub(super) const GONE: [(&str, &str); 2] = [
     ("/election/force_leader", "ringrift-p2p transfer --to NAME"),
     ("/election/reset", "ringrift-p2p trigger --reason WHY"),
 ];
 
 /// Returns a 410 response if `path` is a removed route.
-pub(crate) fn gone(path: &str) -> Option<HttpResponse> {
+pub(super) fn gone(path: &str) -> Option<HttpResponse> {
     let (_, command) = GONE.iter().find(|(removed_path, _)| *removed_path == path)?;
     let error = format!("this endpoint has been removed; use `{command}`");
     Some(HttpResponse::error(StatusCode::GONE, ErrorCode::Gone, error))
 }
 
 /// Returns the orchestrator's extra fields for a node.
-pub(crate) fn node_fields(context: &RequestContext<'_>, id: NodeId) -> OldNodeFields {
+pub(super) fn node_fields(context: &RequestContext<'_>, id: NodeId) -> OldNodeFields {
     let is_self = id == context.view.status.node;
     let usage = if is_self { context.usage } else { HostUsage::default() };
     let addresses: Vec<String> = match context.info.config.hosts.get(&id) {
@@ -43,7 +43,7 @@ pub(crate) fn node_fields(context: &RequestContext<'_>, id: NodeId) -> OldNodeFi
 }
 
 /// Builds the body of `GET /api/cluster/status`.
-pub(crate) fn cluster_status(status: StatusResponse) -> OldClusterStatus {
+pub(super) fn cluster_status(status: StatusResponse) -> OldClusterStatus {
     let peers: Vec<OldPeer> = status
         .all_peers
         .into_values()

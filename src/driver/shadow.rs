@@ -24,8 +24,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::state::{Shadow, ShadowField};
 use crate::peer::endpoint::Endpoint;
+use crate::state::shadow::{Shadow, ShadowField};
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::metrics::SHADOW_FIELDS;
 use crate::telemetry::{Metrics, View};
