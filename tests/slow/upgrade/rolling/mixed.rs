@@ -85,6 +85,22 @@ impl Site {
         self.holders.push((name, token, holder));
     }
 
+    /// Replaces a node's binary while a job of its current release runs there.
+    fn replace_during_a_job(&mut self, node: usize, binary: &Path, name: &str) {
+        let directory = self.coordinator.dir().join(name);
+        let script = format!("mkdir {name}; while test -e {name}; do sleep 0.1; done");
+        let arguments = ["once", name, TTL, "--", "sh", "-c", &script];
+        let mut job = self.spawn(&self.binaries[node], node, &arguments);
+        wait_for("the job", || directory.exists().then_some(()));
+
+        self.replace(node, binary);
+        fs::remove_dir(directory).unwrap();
+        assert!(job.wait().success(), "{}", job.log());
+        wait_for("the job's report", || {
+            self.entry("job", name).filter(|job| job["runs"][0]["outcome"] == "finished")
+        });
+    }
+
     /// Runs a command under a lock, a job and a service on `node`.
     fn use_locks(&mut self, node: usize) {
         self.rounds += 1;
@@ -145,17 +161,7 @@ fn each_release_leads_the_other_during_an_upgrade_and_a_rollback() {
     site.hold(1, "command", &["--", "sleep", "600"]);
     site.hold(WORKER, "service", &["--health", "true"]);
 
-    // The job ends after its node has been upgraded.
-    let script = "touch started; until test -e finish; do sleep 0.1; done";
-    let mut job = site.spawn(&old, 1, &["once", "spanning", TTL, "--", "sh", "-c", script]);
-    wait_for("the job", || site.coordinator.dir().join("started").exists().then_some(()));
-    site.replace(1, &new);
-    fs::write(site.coordinator.dir().join("finish"), "").unwrap();
-    assert!(job.wait().success(), "{}", job.log());
-    wait_for("the job's report", || {
-        site.entry("job", "spanning").filter(|job| job["runs"][0]["outcome"] == "finished")
-    });
-
+    site.replace_during_a_job(1, &new, "upgrade");
     site.check(0);
     site.check(1);
 
@@ -169,7 +175,7 @@ fn each_release_leads_the_other_during_an_upgrade_and_a_rollback() {
     site.replace(2, &old);
     site.check(0);
 
-    site.replace(1, &old);
+    site.replace_during_a_job(1, &old, "rollback");
     site.replace(WORKER, &old);
     site.check(0);
     watch.check(false);
