@@ -1,4 +1,4 @@
-//! `run --shadow`: runs a node alongside the legacy process that it will replace. A shadow node
+//! `run --shadow`: runs a node alongside the Python orchestrator that it will replace. A shadow node
 //! never leads and runs no hooks.
 
 use clap::Args;
@@ -20,7 +20,7 @@ pub struct ShadowArgs {
     /// metric ringrift_p2p_shadow_disagreement. Every ten seconds, it queries the orchestrators of
     /// all voters and warns if they report more than one leader.
     ///
-    /// A shadow voter votes, but never leads or runs hooks. With the hidden legacy option --port
+    /// A shadow voter votes, but never leads or runs hooks. With the hidden option --port
     /// PORT, all nodes use that port for gossip and HTTP regardless of the configuration, so start
     /// all shadows with the same port.
     #[arg(long, value_name = "URL", conflicts_with = "join")]
@@ -34,7 +34,7 @@ impl ShadowArgs {
         Some(format!("this node is shadowing {url}: it never leads and runs no hooks"))
     }
 
-    /// Adapts `config` for a shadow node, and returns the endpoints of the legacy processes: first
+    /// Adapts `config` for a shadow node, and returns the endpoints of the orchestrators: first
     /// the one given with `--shadow`, then those of the other voters. Returns `None` for a regular
     /// node.
     ///

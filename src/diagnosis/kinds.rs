@@ -98,7 +98,7 @@ kinds! {
     VoterSetsDiffer = "voter_sets_differ" Warning: "a voter missed the latest change to the voter set",
     LeadersDiffer = "leaders_differ" Warning: "voters have reported different leaders for more than ten seconds",
     OldLeaders = "old_leaders" Warning:
-        "the legacy cluster that this node shadows has more than one leader",
+        "the Python cluster that this node shadows has more than one leader",
     AddressRefused = "address_refused" Warning: "a node advertises an unusable address",
     MembersFull = "members_full" Warning: "`membership.max_members` has kept a node from joining in the last minute",
     DiskFull = "disk_full" Warning: "the disk that holds the vote store is full",

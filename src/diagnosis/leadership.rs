@@ -57,7 +57,7 @@ impl Problems<'_> {
             self.check_lost_leader();
         }
         self.check_reported_leaders();
-        self.check_legacy_leaders();
+        self.check_orchestrator_leaders();
     }
 
     fn report_no_quorum(&mut self) {
@@ -172,8 +172,8 @@ impl Problems<'_> {
         }
     }
 
-    /// Reports a split brain in the legacy cluster that this node shadows.
-    fn check_legacy_leaders(&mut self) {
+    /// Reports a split brain in the Python cluster that this node shadows.
+    fn check_orchestrator_leaders(&mut self) {
         let Some(shadow) = &self.context.info.shadow else { return };
         let shadow = shadow.load_full();
         if shadow.leaders.len() <= 1 {
@@ -181,7 +181,7 @@ impl Problems<'_> {
         }
 
         let text = format!(
-            "The legacy cluster that this node shadows has {} leaders: {}",
+            "The Python cluster that this node shadows has {} leaders: {}",
             shadow.leaders.len(),
             format_list(&shadow.leaders)
         );

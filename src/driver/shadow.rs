@@ -1,13 +1,13 @@
-//! Shadow mode: compares this node with the legacy process that it is to replace, while both are
+//! Shadow mode: compares this node with the Python orchestrator that it is to replace, while both are
 //! running.
 //!
-//! The legacy process is polled once per second, on a dedicated thread that shares only the
+//! The orchestrator is polled once per second, on a dedicated thread that shares only the
 //! published status with the event loop.
 //!
 //! Shadow nodes never lead, so a cluster of them has no leader. A shadow without a leader therefore
-//! agrees with any legacy leader that it can reach.
+//! agrees with any orchestrator's leader that it can reach.
 //!
-//! A single legacy process cannot detect a split brain, so the shadow also polls all legacy voters,
+//! A single orchestrator cannot detect a split brain, so the shadow also polls the orchestrators of all voters,
 //! at a lower rate.
 
 use arc_swap::ArcSwap;
@@ -32,7 +32,7 @@ use crate::telemetry::{Metrics, View};
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the legacy leaders are counted.
+/// How often the orchestrators' leaders are counted.
 const LEADER_COUNT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Spawns the comparison thread, which runs until the process exits. Returns a handle to the latest
@@ -95,7 +95,7 @@ async fn compare_loop(
             }
             Err(why) => {
                 if previous.error.is_none() {
-                    info!(url = endpoint.url, why, "the legacy process is not responding");
+                    info!(url = endpoint.url, why, "the orchestrator is not responding");
                 }
                 metrics.totals.shadow_failures.add(1);
                 next.error = Some(why);
@@ -115,7 +115,7 @@ async fn fetch_status(endpoint: &Endpoint) -> Result<Value, String> {
     }
 }
 
-/// Periodically polls all legacy processes concurrently, and records which of them claim to be the
+/// Periodically polls all orchestratores concurrently, and records which of them claim to be the
 /// leader.
 async fn count_leaders_loop(endpoints: &[Endpoint], shadow: &ArcSwap<Shadow>) {
     loop {
@@ -132,7 +132,7 @@ async fn count_leaders_loop(endpoints: &[Endpoint], shadow: &ArcSwap<Shadow>) {
         let mut next = Shadow::clone(&shadow.load());
         if leaders.len() > 1 && !next.leaders.iter().eq(&leaders) {
             let names: Vec<&str> = leaders.iter().map(NodeId::as_str).collect();
-            warn!(leaders = names.join(", "), "the legacy cluster has more than one leader");
+            warn!(leaders = names.join(", "), "the Python cluster has more than one leader");
         }
         next.leaders = leaders.into_iter().collect();
         shadow.store(Arc::new(next));
@@ -141,7 +141,7 @@ async fn count_leaders_loop(endpoints: &[Endpoint], shadow: &ArcSwap<Shadow>) {
     }
 }
 
-/// Returns the name of a legacy process if its status claims leadership.
+/// Returns the name of a orchestrator if its status claims leadership.
 fn claimed_leader(status: &Value) -> Option<NodeId> {
     let is_leader = status["is_leader"] == true || status["role"] == "leader";
     if !is_leader {
@@ -160,15 +160,15 @@ fn log_changes(previous: &Shadow, next: &Shadow) {
         let ShadowField { name, ours, theirs, .. } = field;
         match (did_differ, field.differs_since.is_some()) {
             (false, true) => {
-                info!(field = name, %ours, %theirs, "disagrees with the legacy process");
+                info!(field = name, %ours, %theirs, "disagrees with the orchestrator");
             }
-            (true, false) => info!(field = name, %ours, %theirs, "agrees with the legacy process"),
+            (true, false) => info!(field = name, %ours, %theirs, "agrees with the orchestrator"),
             _ => {}
         }
     }
 }
 
-/// Compares each field, in the order of [`SHADOW_FIELDS`]. A field that the legacy process omits
+/// Compares each field, in the order of [`SHADOW_FIELDS`]. A field that the orchestrator omits
 /// counts as agreeing.
 fn compare(
     ours: &View<'_>,
@@ -204,7 +204,7 @@ fn leaders_differ(ours: &View<'_>, theirs: Option<&Value>) -> bool {
         // The field is missing.
         None => return false,
         Some(Value::Null) => return ours.leader.is_some(),
-        // The legacy process reports an empty name between two leaders.
+        // The orchestrator reports an empty name between two leaders.
         Some(Value::String(name)) if name.is_empty() => return ours.leader.is_some(),
         Some(theirs) => theirs.as_str().and_then(|name| name.parse::<NodeId>().ok()),
     };
