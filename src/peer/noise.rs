@@ -13,8 +13,8 @@
 //! message can be replayed and lacks forward secrecy, so its payload holds only routing information
 //! and a counter.
 
-use ringrift_wire::{Key, SessionKey};
-use snow::{Builder, Error, HandshakeState};
+use ringrift_wire::Key;
+use snow::{Builder, Error, HandshakeState, TransportState};
 
 /// The value of the `Upgrade` header, which names the version of this protocol.
 pub const UPGRADE: &str = "ringrift-noise/1";
@@ -27,8 +27,11 @@ pub(super) const HANDSHAKE_HEADER: &str = "Ringrift-Handshake";
 
 const PROTOCOL: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
 
+/// The length of an authentication tag, in bytes.
+pub(super) const TAG_LEN: usize = 16;
+
 /// The bytes that a handshake message adds to its payload: an ephemeral public key and a tag.
-const OVERHEAD: usize = 32 + 16;
+const OVERHEAD: usize = 32 + TAG_LEN;
 
 /// A handshake that awaits the responder's message.
 #[derive(Debug)]
@@ -37,24 +40,6 @@ pub struct Initiator(Box<HandshakeState>);
 /// A handshake whose first message is authentic.
 #[derive(Debug)]
 pub struct Responder(Box<HandshakeState>);
-
-/// The keys that a completed handshake yields.
-#[derive(Debug)]
-pub struct Session {
-    pub(super) sending: SessionKey,
-    pub(super) receiving: SessionKey,
-}
-
-impl Session {
-    /// Derives the keys of a handshake in which both messages have been processed.
-    pub(super) fn split(state: &mut HandshakeState) -> Self {
-        assert!(state.is_handshake_finished(), "the keys would lack the key exchange");
-        let (first, second) = state.dangerously_get_raw_split();
-        let (sending, receiving) =
-            if state.is_initiator() { (first, second) } else { (second, first) };
-        Self { sending: SessionKey::new(sending), receiving: SessionKey::new(receiving) }
-    }
-}
 
 impl Initiator {
     /// Starts a handshake and returns its first message.
@@ -72,9 +57,9 @@ impl Initiator {
     ///
     /// # Errors
     /// Fails if the message is not an authentic response to this handshake.
-    pub fn finish(mut self, message: &[u8]) -> Result<(Session, Vec<u8>), Error> {
+    pub fn finish(mut self, message: &[u8]) -> Result<(TransportState, Vec<u8>), Error> {
         let payload = read(&mut self.0, message)?;
-        Ok((Session::split(&mut self.0), payload))
+        Ok((self.0.into_transport_mode()?, payload))
     }
 }
 
@@ -94,9 +79,9 @@ impl Responder {
     ///
     /// # Errors
     /// Fails if the system provides no randomness or the payload exceeds 64 KiB.
-    pub fn finish(mut self, payload: &[u8]) -> Result<(Session, Vec<u8>), Error> {
+    pub fn finish(mut self, payload: &[u8]) -> Result<(TransportState, Vec<u8>), Error> {
         let message = write(&mut self.0, payload)?;
-        Ok((Session::split(&mut self.0), message))
+        Ok((self.0.into_transport_mode()?, message))
     }
 }
 

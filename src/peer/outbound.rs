@@ -6,13 +6,14 @@ use core::fmt::Display;
 use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_wire::{Key, KeyId, NodeId};
+use snow::TransportState;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::hello::{Hello, Reply};
-use super::noise::{self, HANDSHAKE_HEADER, Initiator, Session};
+use super::noise::{self, HANDSHAKE_HEADER, Initiator};
 use super::secrets::Credential;
 use super::secure_stream::SecureStream;
 use super::upgrade::{self, Head, invalid};
@@ -253,7 +254,10 @@ async fn complete_handshake(
 }
 
 /// Returns the session and the responder's payload, if `head` has an authentic handshake message.
-fn finish(initiator: Initiator, head: &Head<upgrade::StatusLine>) -> Option<(Session, Vec<u8>)> {
+fn finish(
+    initiator: Initiator,
+    head: &Head<upgrade::StatusLine>,
+) -> Option<(TransportState, Vec<u8>)> {
     let message = STANDARD.decode(head.header(HANDSHAKE_HEADER)?).ok()?;
     initiator.finish(&message).ok()
 }

@@ -13,14 +13,13 @@ use core::fmt;
 use core::ops::Range;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
-use ringrift_wire::SessionKey;
+use snow::TransportState;
 use std::io::{self, ErrorKind};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::noise::Session;
+use super::noise::TAG_LEN;
 
 const PREFIX_LEN: usize = 2;
-const TAG_LEN: usize = SessionKey::TAG_LEN;
 
 /// The maximum plaintext in one record, in bytes.
 const MAX_PAYLOAD: usize = u16::MAX as usize - TAG_LEN;
@@ -46,8 +45,7 @@ const REKEY_INTERVAL: u64 = 1 << 16;
 /// both directions.
 pub struct SecureStream<S> {
     inner: S,
-    sending: CipherState,
-    receiving: CipherState,
+    session: TransportState,
     /// Ciphertext from `inner`.
     received: Buffer,
     /// Plaintext that did not fit the reader's buffer.
@@ -64,26 +62,6 @@ enum ReadState {
     Closed,
     /// A record failed to authenticate, and nothing after it can be trusted.
     Failed,
-}
-
-/// The key of one direction, and the number of its next record.
-struct CipherState {
-    key: SessionKey,
-    counter: u64,
-}
-
-impl CipherState {
-    const fn new(key: SessionKey) -> Self {
-        Self { key, counter: 0 }
-    }
-
-    /// Moves on to the next record. No connection lasts long enough to exhaust the counter.
-    fn advance(&mut self) {
-        self.counter += 1;
-        if self.counter.is_multiple_of(REKEY_INTERVAL) {
-            self.key.rekey();
-        }
-    }
 }
 
 /// A byte buffer, and the range of it that has not been consumed.
@@ -130,11 +108,10 @@ impl Buffer {
 impl<S> SecureStream<S> {
     /// Wraps a connection whose handshake is complete. `received` holds the bytes that arrived
     /// after the handshake.
-    pub fn new(inner: S, session: Session, received: Vec<u8>) -> Self {
+    pub fn new(inner: S, session: TransportState, received: Vec<u8>) -> Self {
         Self {
             inner,
-            sending: CipherState::new(session.sending),
-            receiving: CipherState::new(session.receiving),
+            session,
             received: Buffer { pending: 0..received.len(), bytes: received },
             decrypted: Buffer::default(),
             unsent: Buffer::default(),
@@ -152,10 +129,14 @@ impl<S> SecureStream<S> {
         let length = u16::try_from(payload.len() + TAG_LEN).expect("the payload fits a record");
         let record = self.unsent.append(PREFIX_LEN + usize::from(length));
         let (prefix, message) = record.split_at_mut(PREFIX_LEN);
-        let (ciphertext, tag) = message.split_at_mut(payload.len());
         prefix.copy_from_slice(&length.to_be_bytes());
-        tag.copy_from_slice(&self.sending.key.encrypt(self.sending.counter, payload, ciphertext));
-        self.sending.advance();
+        self.session
+            .write_message(payload, message)
+            .expect("the payload fits a record, and no connection exhausts the nonces");
+
+        if self.session.sending_nonce().is_multiple_of(REKEY_INTERVAL) {
+            self.session.rekey_outgoing();
+        }
     }
 
     /// Returns whether a further record has arrived, and can be decrypted directly into `out`.
@@ -171,23 +152,25 @@ impl<S> SecureStream<S> {
     fn open(&mut self, out: &mut ReadBuf<'_>) {
         let record_len = self.received.record_length();
         let message = &self.received.pending()[PREFIX_LEN..record_len];
-        let Some((ciphertext, tag)) = message.split_last_chunk() else {
+        let Some(length) = message.len().checked_sub(TAG_LEN) else {
             self.read_state = ReadState::Failed;
             return;
         };
 
-        let length = ciphertext.len();
         let fits = length <= out.remaining();
         let payload =
             if fits { out.initialize_unfilled_to(length) } else { self.decrypted.append(length) };
-        if !self.receiving.key.decrypt(self.receiving.counter, ciphertext, tag, payload) {
+        if self.session.read_message(message, payload).is_err() {
             self.decrypted.pending = 0..0;
             self.read_state = ReadState::Failed;
             return;
         }
 
         self.received.pending.start += record_len;
-        self.receiving.advance();
+        if self.session.receiving_nonce().is_multiple_of(REKEY_INTERVAL) {
+            self.session.rekey_incoming();
+        }
+
         if length == 0 {
             self.read_state = ReadState::Closed;
         } else if fits {

@@ -12,7 +12,7 @@
 //! | `id` | node names and process identities |
 //! | `envelope` | a message with its sender, and the header |
 //! | `codec`, `encoding`, `piggyback` | the payload encoding |
-//! | `seal`, `session_key` | encryption of datagrams, and of connections |
+//! | `seal` | encryption of datagrams |
 //! | `error` | encoding and decoding errors |
 //!
 //! The rest of this page specifies version 1 of the format.
@@ -116,7 +116,6 @@ mod message;
 mod piggyback;
 mod priority;
 mod seal;
-mod session_key;
 mod update;
 mod voter_set;
 
@@ -149,7 +148,6 @@ pub use seal::{
     BadKey, BlobKind, Decrypted, Key, KeyId, SEAL_LEN, is_sealed, open, peek_nonce_and_counter,
     seal,
 };
-pub use session_key::SessionKey;
 pub use update::{MAX_UPDATES, MemberState, Update, Updates};
 pub use voter_set::{MAX_VOTERS, Voter, VoterSet, VoterSetId, WorkStop};
 

@@ -1,12 +1,15 @@
 //! Tests of encrypted streams, intact and tampered with.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use ringrift_wire::Key;
+use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
 use super::*;
 use crate::peer::noise::{self, Initiator, Responder};
 
-fn sessions() -> (Session, Session) {
+fn sessions() -> (TransportState, TransportState) {
     let key = Key::new([1; Key::LEN]);
     let (initiator, first) = Initiator::start(&key, b"", b"").unwrap();
     let (responder, _) = Responder::start(&key, b"", &first).unwrap();
@@ -16,7 +19,7 @@ fn sessions() -> (Session, Session) {
 
 /// Returns the records of a session that sends `one` and `two` and closes, and the session that
 /// reads them.
-async fn record_session() -> (Vec<Vec<u8>>, Session) {
+async fn record_session() -> (Vec<Vec<u8>>, TransportState) {
     let (sending, receiving) = sessions();
     let mut stream = SecureStream::new(Vec::new(), sending, Vec::new());
     let mut records = Vec::new();
@@ -30,7 +33,7 @@ async fn record_session() -> (Vec<Vec<u8>>, Session) {
 }
 
 /// Returns what a reader gets from these bytes, and whether the stream ended cleanly.
-async fn read(session: Session, wire: &[u8]) -> (String, bool) {
+async fn read(session: TransportState, wire: &[u8]) -> (String, bool) {
     let mut stream = SecureStream::new(wire, session, Vec::new());
     let mut plaintext = Vec::new();
     let is_clean = stream.read_to_end(&mut plaintext).await.is_ok();
@@ -66,55 +69,46 @@ async fn round_trips_with_any_buffer_size() {
     }
 }
 
-/// Completes a handshake. Returns our session for one end, and snow's own for the other, which is
-/// what 0.3.0 uses.
-fn session_with_snow(is_initiator: bool) -> (Session, snow::TransportState) {
-    let builder = || noise::builder(&[1; Key::LEN], b"").unwrap();
-    let mut initiator = builder().build_initiator().unwrap();
-    let mut responder = builder().build_responder().unwrap();
+/// Completes a handshake with fixed ephemeral keys, so that its records are reproducible.
+fn fixed_sessions() -> (TransportState, TransportState) {
+    let builder = |ephemeral_key| {
+        let builder = noise::builder(&[1; Key::LEN], b"").unwrap();
+        builder.fixed_ephemeral_key_for_testing_only(ephemeral_key)
+    };
+    let mut initiator = builder(&[2; 32]).build_initiator().unwrap();
+    let mut responder = builder(&[3; 32]).build_responder().unwrap();
+
     let mut message = [0; 64];
     let length = initiator.write_message(b"", &mut message).unwrap();
     responder.read_message(&message[..length], &mut []).unwrap();
     let length = responder.write_message(b"", &mut message).unwrap();
     initiator.read_message(&message[..length], &mut []).unwrap();
-    let (mut ours, theirs) =
-        if is_initiator { (initiator, responder) } else { (responder, initiator) };
-    (Session::split(&mut ours), theirs.into_transport_mode().unwrap())
+    (initiator.into_transport_mode().unwrap(), responder.into_transport_mode().unwrap())
 }
 
+/// The digests are those of the records that 1.3.6 sends in each direction.
 #[tokio::test]
-async fn records_and_rekeying_match_snow() {
-    let long = "x".repeat(MAX_PAYLOAD);
-    let mut payloads = vec!["ab"; REKEY_INTERVAL as usize];
-    payloads.extend([long.as_str(), "end", ""]);
-    let mut scratch = vec![0; MAX_PAYLOAD + TAG_LEN];
-    for is_initiator in [true, false] {
-        let (session, mut snow) = session_with_snow(is_initiator);
-        let mut stream = SecureStream::new(Vec::new(), session, Vec::new());
-        for _ in 0..REKEY_INTERVAL {
+async fn records_and_rekeying_are_frozen() {
+    let (initiator, responder) = fixed_sessions();
+    let (initiator_as_reader, responder_as_reader) = fixed_sessions();
+    let directions = [
+        (initiator, responder_as_reader, "i4d34ZLJFIBSnzZI+/ZyAJIH8SDZQVz0r04gG9YjD7A="),
+        (responder, initiator_as_reader, "ZSrJUEq/fXGkOu7apJk0TfEZQBMGXns9lwFKtMo2N9I="),
+    ];
+    let short_records = 1 << 16;
+    let long_payload = "x".repeat(70_000);
+
+    for (sending, receiving, digest) in directions {
+        let mut stream = SecureStream::new(Vec::new(), sending, Vec::new());
+        for _ in 0..short_records {
             stream.write_all(b"ab").await.unwrap();
         }
-        stream.write_all(format!("{long}end").as_bytes()).await.unwrap();
+        stream.write_all(long_payload.as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
+        assert_eq!(STANDARD.encode(Sha256::digest(&stream.inner)), digest);
 
-        let (mut from_us, mut from_snow) = (stream.inner.as_slice(), Vec::new());
-        for (number, payload) in (1..).zip(&payloads) {
-            let (prefix, rest) = from_us.split_first_chunk().unwrap();
-            let (message, rest) = rest.split_at(u16::from_be_bytes(*prefix).into());
-            let length = snow.read_message(message, &mut scratch).unwrap();
-            assert!(&scratch[..length] == payload.as_bytes(), "record {number}");
-            from_us = rest;
-            let length = snow.write_message(payload.as_bytes(), &mut scratch).unwrap();
-            from_snow.extend(u16::try_from(length).unwrap().to_be_bytes());
-            from_snow.extend(&scratch[..length]);
-            if number == REKEY_INTERVAL {
-                snow.rekey_incoming();
-                snow.rekey_outgoing();
-            }
-        }
-        assert!(from_us.is_empty());
-        let session = Session { sending: stream.sending.key, receiving: stream.receiving.key };
-        assert!(read(session, &from_snow).await == (payloads.concat(), true));
+        let plaintext = "ab".repeat(short_records) + &long_payload;
+        assert!(read(receiving, &stream.inner).await == (plaintext, true));
     }
 }
 
