@@ -16,7 +16,7 @@
 //! | `GET /summary` | the leader's summary of the work, which nodes fetch from each other |
 //! | `GET /members` | the membership table |
 //! | `GET /voters`, `POST /voters` | lists, adds, removes and replaces voters |
-//! | `POST /join` | admits a machine that presents a join token |
+//! | `POST /join/v2` | admits a machine that presents a join token |
 //! | `GET /locks`, `POST /locks` | lists held locks; ends a quarantine |
 //! | `POST /locks/NAME` | acquires, renews or releases a lock |
 //! | `GET /locks/NAME/leader` | 200 on the node that holds the lock, otherwise 503 |

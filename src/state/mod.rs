@@ -10,7 +10,6 @@ pub mod leader_work;
 pub(crate) mod member_filter;
 pub(crate) mod member_version;
 mod node_info;
-pub(crate) mod query;
 pub(crate) mod services;
 pub(crate) mod shadow;
 mod snapshot;

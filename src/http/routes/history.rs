@@ -4,18 +4,19 @@ use core::time::Duration;
 use hyper::{StatusCode, Uri};
 use ringrift_client::api::ElectionStatusResponse;
 use ringrift_client::api::timeline::Timeline;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::election;
+use super::query;
 use crate::http::context::RequestContext;
 use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::peer::Reader;
 use crate::state::history::{LocalHistory, MAX_BYTES, align, merge, unix_ms};
-use crate::state::query::Query;
 
 const PATH: &str = "/election/status";
 
@@ -23,11 +24,11 @@ const PATH: &str = "/election/status";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the scope of the timeline, if the request asks for one.
-pub(in crate::http) fn requested_scope(uri: &Uri) -> Option<&str> {
+pub(in crate::http) fn requested_scope(uri: &Uri) -> Option<Cow<'_, str>> {
     if uri.path() != PATH {
         return None;
     }
-    Query::new(uri.query()).first("timeline")
+    query::first(uri.query(), "timeline")
 }
 
 impl Server {

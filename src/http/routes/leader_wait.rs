@@ -14,11 +14,11 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
 use super::events::SubscriberPermit;
+use super::query;
 use crate::config::scalar::parse_duration;
 use crate::http::response::HttpResponse;
 use crate::http::server::client::Client;
 use crate::http::server::state::Server;
-use crate::state::query::Query;
 
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
@@ -46,13 +46,12 @@ impl LongPoll {
     /// # Errors
     /// Returns a 400 response if `wait` or `after` is malformed.
     pub(in crate::http) fn parse(query: Option<&str>) -> Result<Option<Self>, HttpResponse> {
-        let query = Query::new(query);
-        let Ok(after) = query.first("after").map(str::parse).transpose() else {
+        let Ok(after) = query::first(query, "after").map(|after| after.parse()).transpose() else {
             return Err(HttpResponse::bad_request("`after` must be a number, such as after=7"));
         };
 
-        let Some(wait) = query.first("wait") else { return Ok(None) };
-        let Some(duration) = parse_wait(wait) else {
+        let Some(wait) = query::first(query, "wait") else { return Ok(None) };
+        let Some(duration) = parse_wait(&wait) else {
             return Err(HttpResponse::bad_request("`wait` must be a duration, such as wait=30s"));
         };
         Ok(Some(Self { duration: duration.min(MAX_WAIT), after }))

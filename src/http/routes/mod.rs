@@ -15,6 +15,7 @@ pub(super) mod operator;
 mod orchestrator;
 mod page;
 mod probes;
+mod query;
 pub(super) mod status;
 pub(super) mod summary;
 pub(super) mod versions;
@@ -40,7 +41,6 @@ use crate::diagnosis;
 use crate::peer::{COMMAND_PATH, invitation};
 use crate::state::NodeInfo;
 use crate::state::member_filter::MemberFilter;
-use crate::state::query::Query;
 use crate::telemetry::{Metrics, metrics};
 
 /// The handler of a request.
@@ -291,7 +291,7 @@ pub(super) fn action_at(path: &str) -> Option<Action> {
 /// Returns a 400 response if the name is invalid, so that the command is not run on this node by
 /// mistake.
 pub(super) fn target_node(uri: &Uri) -> Result<Option<NodeId>, HttpResponse> {
-    let Some(name) = Query::new(uri.query()).first("node") else {
+    let Some(name) = query::first(uri.query(), "node") else {
         return Ok(None);
     };
     match name.parse() {
@@ -347,8 +347,8 @@ fn leader(request: &PageRequest<'_>) -> HttpResponse {
 
 /// Serves `GET /status`. Unknown query parameters are ignored.
 fn status_page(request: &PageRequest<'_>) -> HttpResponse {
-    let mut values = Query::new(request.parts.uri.query()).values("alive_only");
-    let alive_only = match values.next_back().map(str::to_ascii_lowercase).as_deref() {
+    let value = query::values(request.parts.uri.query(), "alive_only").last();
+    let alive_only = match value.map(|value| value.to_ascii_lowercase()).as_deref() {
         None | Some("true" | "1") => true,
         Some("false" | "0") => false,
         Some(_) => return HttpResponse::bad_request("`alive_only` must be true or false"),

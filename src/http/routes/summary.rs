@@ -10,11 +10,11 @@ use ringrift_client::api::summary::Summary;
 use tokio::time::timeout;
 
 use super::leader_wait::LongPoll;
+use super::query;
 use crate::http::context::{RequestContext, seconds};
 use crate::http::response::HttpResponse;
 use crate::http::server::connections::ConnectionSlot;
 use crate::http::server::state::Server;
-use crate::state::query::Query;
 use crate::state::services::describe_all;
 use crate::state::summary::{PollResponse, SummaryResponse, Topic};
 
@@ -32,8 +32,7 @@ impl Server {
         uri: &Uri,
         slot: &ConnectionSlot,
     ) -> Result<HttpResponse, HttpResponse> {
-        let only_faults =
-            Query::new(uri.query()).values("only").any(|value| value == Topic::FAULTS);
+        let only_faults = query::values(uri.query(), "only").any(|value| value == Topic::FAULTS);
         let topic = if only_faults { Topic::Faults } else { Topic::Summary };
         let poll = LongPoll::parse(uri.query())?;
         let known = poll.and_then(|poll| poll.after);

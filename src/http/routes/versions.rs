@@ -6,18 +6,19 @@ use hyper::{StatusCode, Uri};
 use ringrift_client::api::MemberInfo;
 use ringrift_wire::NodeId;
 use serde::Deserialize;
+use std::borrow::Cow;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::members;
+use super::query;
 use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::peer::Reader;
 use crate::state::member_filter::MemberFilter;
 use crate::state::member_version::{FETCH_TIMEOUT, QUEUE_TIMEOUT};
-use crate::state::query::Query;
 
 /// The maximum number of members that a node asks at once, over all requests.
 const MAX_CONCURRENT_FETCHES: usize = 64;
@@ -52,11 +53,11 @@ impl FetchLimiter {
 }
 
 /// Returns the value of `versions`, if this is a request for the member list that has one.
-pub(in crate::http) fn parameter(uri: &Uri) -> Option<&str> {
+pub(in crate::http) fn parameter(uri: &Uri) -> Option<Cow<'_, str>> {
     if uri.path() != "/members" {
         return None;
     }
-    Query::new(uri.query()).first("versions")
+    query::first(uri.query(), "versions")
 }
 
 impl Server {

@@ -131,11 +131,11 @@ impl Server {
             Ok((Route::Get(_), _)) if let Some(scope) = history::requested_scope(&parts.uri) => {
                 // Like a long poll, this may be evicted while it waits for other nodes.
                 client.slot.set_idle();
-                self.election_status_with_timeline(scope).await.closing()
+                self.election_status_with_timeline(&scope).await.closing()
             }
             Ok((Route::Get(_), _)) if let Some(parameter) = versions::parameter(&parts.uri) => {
                 client.slot.set_idle();
-                let response = self.members_with_versions(&parts.uri, parameter).await;
+                let response = self.members_with_versions(&parts.uri, &parameter).await;
                 response.unwrap_or_else(|error| error).closing()
             }
             Ok((Route::Get(page), caller)) => self.get(page, &parts, &client, caller).await,

@@ -131,7 +131,7 @@ impl Server {
                 Ok(self.with_context(|context| status::page(context, true, false)))
             }
             (Method::GET, _) if let Some(scope) = history::requested_scope(&parts.uri) => {
-                Ok(self.election_status_with_timeline(scope).await)
+                Ok(self.election_status_with_timeline(&scope).await)
             }
             (Method::GET, SUMMARY_PATH) => self.summary(&parts.uri, slot).await,
             (Method::GET, WORK_PATH) => {
