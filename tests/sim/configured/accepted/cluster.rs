@@ -4,7 +4,7 @@ use core::ops::Range;
 use core::time::Duration;
 use ringrift_p2p::internals::config::{Config, derived_params, static_ranks};
 use ringrift_proto::election::{Event as ElectionEvent, LossCause};
-use ringrift_proto::membership::Event as MemberEvent;
+use ringrift_proto::membership::{Event as MemberEvent, MIN_PROBE_INTERVAL};
 use ringrift_proto::node::{Command, Event, Replacement};
 use ringrift_proto::time::Instant;
 use ringrift_wire::{NodeId, VoterSet};
@@ -263,8 +263,9 @@ impl Cluster {
         let length = length.min(self.longest_wait(config) / 4);
         // Workers learn of the leader from probes, and remember it for one lease. What they learn from a
         // follower is already up to a heartbeat old.
+        let effective_interval = probe_interval.max(MIN_PROBE_INTERVAL);
         let workers_know_leader =
-            probe_interval * 2 + config.election.heartbeat_interval < config.max_lease();
+            effective_interval * 2 + config.election.heartbeat_interval < config.max_lease();
 
         // The first half lets the news of the last election spread.
         self.net.run(length);
