@@ -36,7 +36,7 @@ fn cluster_survives_a_rebuild(binary: &Path) {
     require_tools();
     let (_hub, nets) = bridged_hosts(3);
     let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["a", "b", "c"][index], &nets[index]));
-    for machine in [&b, &c] {
+    for machine in [&a, &b, &c] {
         fs::copy(binary, machine.shared_path("ringrift-p2p")).unwrap();
     }
     let mut node_a = a.set_up("--new-cluster");
@@ -83,8 +83,11 @@ fn cluster_survives_a_rebuild(binary: &Path) {
         assert!(!b.run_ok("curl -s localhost:8770/status").contains("on a rebuilt machine"));
     }
 
+    // A join needs the release of the inviting node.
+    fs::copy(binary, a.shared_path("joiner")).unwrap();
+    let join = format!("./joiner setup {}", b.join_option());
+
     // Neither the shared key nor a removal that keeps the data is a way around the purge.
-    let join = format!("./ringrift-p2p setup {}", b.join_option());
     a.assert_refused(&join, "--remove --purge");
     stop(&mut node_a);
     a.run_ok("./ringrift-p2p setup --remove");
