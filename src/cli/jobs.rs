@@ -91,9 +91,7 @@ fn forget(job: LockName, user: Option<&str>, node: &TargetArgs) -> Result<String
         users = vec![user.clone()];
     }
 
-    let mut request = JobsRequest::default();
-    request.forget = Some(job.to_string());
-    request.user = user;
+    let request = JobsRequest { forget: Some(job.to_string()), user };
     locks::post::<OperatorResponse>(node.as_target(), "/jobs", &request, "jobs")?;
     Ok(format!("forgot {job}, run as {}\n", users.join(", ")))
 }

@@ -277,9 +277,11 @@ fn break_grant(lock: LockName, token: u64, node: &TargetArgs) -> Result<(), Fail
     wait_for_leader(node.as_target(), ELECTION_TIMEOUT)?;
     let table_before = read_table(node);
 
-    let mut request = LocksRequest::default();
-    request.break_lock = Some(lock.to_string());
-    request.token = Some(token);
+    let request = LocksRequest {
+        break_lock: Some(lock.to_string()),
+        token: Some(token),
+        ..LocksRequest::default()
+    };
     let refusal = match post::<OperatorResponse>(node.as_target(), "/locks", &request, "locks") {
         Err(failure) if failure.has_code(ErrorCode::NotHeld) => failure,
         result => return result.map(drop),
@@ -292,8 +294,7 @@ fn break_grant(lock: LockName, token: u64, node: &TargetArgs) -> Result<(), Fail
 }
 
 fn end_quarantine(node: &TargetArgs) -> Result<String, Failure> {
-    let mut request = LocksRequest::default();
-    request.end_quarantine = true;
+    let request = LocksRequest { end_quarantine: true, ..LocksRequest::default() };
     wait_for_leader(node.as_target(), ELECTION_TIMEOUT)?;
     post::<OperatorResponse>(node.as_target(), "/locks", &request, "locks")?;
     let mut out = "locks are no longer quarantined\n".to_owned();

@@ -285,10 +285,12 @@ impl<'a> Service<'a> {
     pub(crate) fn describe(self, electorate: &Electorate<'_>) -> ServiceInfo {
         let ServiceStatus { lock, holder, candidates, .. } = self.record;
 
-        let mut info = ServiceInfo::default();
-        info.lock = lock.to_string();
-        info.holder = holder.map(|holder| holder.to_string());
-        info.health = self.holder.map(|holder| holder.candidate.health.as_str().to_owned());
+        let mut info = ServiceInfo {
+            lock: lock.to_string(),
+            holder: holder.map(|holder| holder.to_string()),
+            health: self.holder.map(|holder| holder.candidate.health.as_str().to_owned()),
+            ..ServiceInfo::default()
+        };
 
         match self.successor(electorate) {
             // A successor would suggest that the service is about to move.
@@ -366,19 +368,17 @@ fn addresses(entry: &CandidateStatus) -> BTreeSet<IpAddr> {
 
 fn describe_candidate(entry: &CandidateStatus) -> CandidateInfo {
     let report = &entry.candidate;
-    let mut info = CandidateInfo::default();
-    info.node = entry.node.to_string();
-    report.health.as_str().clone_into(&mut info.health);
     let reason = report.reason.as_str();
-    if !reason.is_empty() {
-        info.reason = Some(reason.to_owned());
+    CandidateInfo {
+        node: entry.node.to_string(),
+        health: report.health.as_str().to_owned(),
+        reason: (!reason.is_empty()).then(|| reason.to_owned()),
+        failed_recently: report.failed_recently,
+        drained: entry.is_drained,
+        preference: report.preference,
+        addresses: addresses(entry).iter().map(ToString::to_string).collect(),
+        unreachable: report.addresses.unreachable().map(|ip| ip.to_string()).collect(),
     }
-    info.failed_recently = report.failed_recently;
-    info.drained = entry.is_drained;
-    info.preference = report.preference;
-    info.addresses = addresses(entry).iter().map(ToString::to_string).collect();
-    info.unreachable = report.addresses.unreachable().map(|ip| ip.to_string()).collect();
-    info
 }
 
 /// Parses a candidate's health. A later release may send a name that this one does not know.

@@ -354,13 +354,13 @@ impl Candidate {
     }
 
     fn evidence(&self, health: Health) -> Evidence {
-        let mut evidence = Evidence::default();
-        evidence.stage = self.stage();
-        evidence.has_claim = self.parts.has_claim;
-        evidence.penalized = health == Health::Failing && !matches!(self.verdict, Some(Err(_)));
-        evidence.start_timeout_ms = millis_u32(self.parts.start_timeout);
-        evidence.stop_timeout_ms = millis_u32(self.parts.stop_timeout);
-        evidence
+        Evidence {
+            stage: self.stage(),
+            has_claim: self.parts.has_claim,
+            penalized: health == Health::Failing && !matches!(self.verdict, Some(Err(_))),
+            start_timeout_ms: millis_u32(self.parts.start_timeout),
+            stop_timeout_ms: millis_u32(self.parts.stop_timeout),
+        }
     }
 
     /// Returns the first part of the service that has yet to work. Only a command's watchdog knows

@@ -92,9 +92,7 @@ pub(super) fn services(context: &RequestContext<'_>) -> Vec<ServiceInfo> {
         if let Some(service) = services.iter_mut().find(|service| service.lock == *lock) {
             service.health = None;
         } else {
-            let mut service = ServiceInfo::default();
-            service.lock.clone_from(lock);
-            services.push(service);
+            services.push(ServiceInfo { lock: lock.clone(), ..ServiceInfo::default() });
         }
     }
     services
@@ -112,9 +110,11 @@ mod tests {
     fn service_that_is_down_has_no_health_in_the_metrics() {
         let mut table = TableSummary::default();
         for lock in ["up", "unclaimed"] {
-            let mut service = ServiceInfo::default();
-            service.lock = lock.to_owned();
-            service.health = Some("passing".to_owned());
+            let service = ServiceInfo {
+                lock: lock.to_owned(),
+                health: Some("passing".to_owned()),
+                ..ServiceInfo::default()
+            };
             table.services.listed.push(service);
         }
         table.services.down.first = vec!["unclaimed".to_owned(), "gone".to_owned()];

@@ -123,12 +123,14 @@ mod tests {
         let mut members = Vec::new();
         for text in ["local alive"].iter().chain(others) {
             let mut words = text.split(' ').map(str::to_owned);
-            let mut member = MemberInfo::default();
-            member.is_self = members.is_empty();
-            member.since_seconds = uptime;
-            member.node_id = words.next().unwrap();
-            member.state = words.next().unwrap();
-            member.labels.extend(words.map(|gpu| ("gpu".to_owned(), gpu)));
+            let member = MemberInfo {
+                is_self: members.is_empty(),
+                since_seconds: uptime,
+                node_id: words.next().unwrap(),
+                state: words.next().unwrap(),
+                labels: words.map(|gpu| ("gpu".to_owned(), gpu)).collect(),
+                ..MemberInfo::default()
+            };
             members.push(member);
         }
         MemberList::parse([("members".to_owned(), json!(members))].into_iter().collect()).unwrap()

@@ -155,16 +155,16 @@ pub(super) fn unavailable(error: Unavailable) -> HttpResponse {
 }
 
 pub(super) fn job_run(run: &Run) -> JobRun {
-    let mut info = JobRun::default();
-    info.node = run.node.to_string();
-    info.user = run.invocation.user.to_string();
-    info.token = run.token;
-    info.due_unix = seconds(run.invocation.due_ms);
-    info.started_unix = seconds(run.started_ms);
-    info.duration_seconds = run.duration_ms.map(seconds);
-    info.outcome = run.outcome.as_str().to_owned();
-    info.exit_status = run.exit_status;
-    info
+    JobRun {
+        node: run.node.to_string(),
+        user: run.invocation.user.to_string(),
+        token: run.token,
+        due_unix: seconds(run.invocation.due_ms),
+        started_unix: seconds(run.started_ms),
+        duration_seconds: run.duration_ms.map(seconds),
+        outcome: run.outcome.as_str().to_owned(),
+        exit_status: run.exit_status,
+    }
 }
 
 pub(super) fn seconds(ms: u64) -> f64 {

@@ -205,24 +205,22 @@ fn locks_view(context: &RequestContext<'_>) -> Option<LocksResponse> {
 
 fn jobs_view(context: &RequestContext<'_>, name: Option<LockName>) -> Option<JobsResponse> {
     let table = context.view.lock_table()?;
-    let mut view = JobsResponse::default();
-    view.leader_id = context.node_id();
-    view.term = context.view.leader_term?;
+    let mut jobs = Vec::new();
     for (key, job) in table.jobs.iter() {
         if name.is_none_or(|name| key.lock == name) {
-            view.jobs.push(job_info(context, key, job));
+            jobs.push(job_info(context, key, job));
         }
     }
-    Some(view)
+    Some(JobsResponse { leader_id: context.node_id(), term: context.view.leader_term?, jobs })
 }
 
 fn job_info(context: &RequestContext<'_>, key: JobKey, job: &Job) -> JobInfo {
-    let mut info = JobInfo::default();
-    info.job = key.lock.to_string();
-    info.user = key.user.to_string();
-    info.last_success_unix = job.last_success_ms.map(seconds);
-    info.runs = job.runs.iter().rev().map(|run| run_info(context, key.lock, run)).collect();
-    info
+    JobInfo {
+        job: key.lock.to_string(),
+        user: key.user.to_string(),
+        last_success_unix: job.last_success_ms.map(seconds),
+        runs: job.runs.iter().rev().map(|run| run_info(context, key.lock, run)).collect(),
+    }
 }
 
 fn run_info(context: &RequestContext<'_>, lock: LockName, run: &Run) -> JobRun {
