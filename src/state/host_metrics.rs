@@ -6,12 +6,12 @@
 
 use arc_swap::ArcSwap;
 use core::time::Duration;
-use procfs::{CpuTime, Current as _, CurrentSI as _, KernelStats, Meminfo};
+use procfs::{CpuTime, CurrentSI as _, KernelStats};
 use ringrift_wire::KeyId;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::{io, thread};
+use std::{fs, io, thread};
 
 use super::node_info::NodeInfo;
 use crate::config::programs::{why_denied, why_not_executable};
@@ -141,8 +141,19 @@ fn disk_usage(directory: &Path) -> Option<f64> {
 }
 
 fn memory_usage() -> Option<f64> {
-    let memory = Meminfo::current().ok()?;
-    percent(memory.mem_total.saturating_sub(memory.mem_available?), memory.mem_total)
+    parse_meminfo(&fs::read_to_string("/proc/meminfo").ok()?)
+}
+
+/// `procfs` rejects the file if any of a dozen other fields is missing, as some are under gVisor.
+fn parse_meminfo(text: &str) -> Option<f64> {
+    let total = meminfo_field(text, "MemTotal:")?;
+    let available = meminfo_field(text, "MemAvailable:")?;
+    percent(total.saturating_sub(available), total)
+}
+
+fn meminfo_field(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse().ok()
 }
 
 /// CPU time since boot, in clock ticks.
@@ -179,6 +190,13 @@ fn percent(part: u64, whole: u64) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_usage_needs_only_two_fields() {
+        let text = "MemTotal:  1000 kB\nMemFree:  100 kB\nMemAvailable:  750 kB\n";
+        assert_eq!(parse_meminfo(text), Some(25.0));
+        assert_eq!(parse_meminfo("MemTotal: 1000 kB\n"), None);
+    }
 
     #[test]
     fn reads_memory_and_cpu_usage() {

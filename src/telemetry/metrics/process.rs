@@ -1,28 +1,28 @@
 //! Process metrics from the kernel. Values that are unavailable are omitted.
 
-use procfs::process::{Process, Status};
+use procfs::process::{Process, Stat};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use std::fs;
 
-/// The contents of `/proc/self/status`.
-pub(super) struct ProcStatus(Option<Status>);
+/// The contents of `/proc/self/stat`. `procfs` rejects a `status` that lacks any of twenty fields.
+pub(super) struct ProcStatus(Option<Stat>);
 
 impl ProcStatus {
     pub(super) fn now() -> Self {
-        Self(Process::myself().and_then(|process| process.status()).ok())
+        Self(Process::myself().and_then(|process| process.stat()).ok())
     }
 
     pub(super) fn resident_bytes(&self) -> Option<f64> {
-        Some(self.0.as_ref()?.vmrss? as f64 * 1024.0)
+        Some((self.0.as_ref()?.rss * procfs::page_size()) as f64)
     }
 
     pub(super) fn virtual_bytes(&self) -> Option<f64> {
-        Some(self.0.as_ref()?.vmsize? as f64 * 1024.0)
+        Some(self.0.as_ref()?.vsize as f64)
     }
 
     pub(super) fn threads(&self) -> Option<f64> {
-        Some(self.0.as_ref()?.threads as f64)
+        Some(self.0.as_ref()?.num_threads as f64)
     }
 }
 
