@@ -693,7 +693,7 @@ tests:
       - expr: 'ALERTS{alertname="RingriftShadowAlone",alertstate="firing"}'
         eval_time: 9m
         exp_samples: [{labels: 'ALERTS{alertname="RingriftShadowAlone",alertstate="firing",job="ringrift",instance="a",severity="warning"}', value: 1}]
-  - name: RingriftShadowAlone fires when the legacy process has never responded
+  - name: RingriftShadowAlone fires when the Python orchestrator has never responded
     interval: 15s
     input_series:
       - {series: 'ringrift_p2p_shadow_last_success_timestamp_seconds{job="ringrift",instance="a"}', values: '0x40'}
@@ -702,7 +702,7 @@ tests:
       - expr: 'ALERTS{alertname="RingriftShadowAlone",alertstate="firing"}'
         eval_time: 9m
         exp_samples: [{labels: 'ALERTS{alertname="RingriftShadowAlone",alertstate="firing",job="ringrift",instance="a",severity="warning"}', value: 1}]
-  - name: RingriftShadowAlone is quiet when the legacy process responds occasionally
+  - name: RingriftShadowAlone is quiet when the Python orchestrator responds occasionally
     interval: 15s
     input_series:
       - {series: 'ringrift_p2p_shadow_last_success_timestamp_seconds{job="ringrift",instance="a"}', values: '1700000000x10 1700000150x10 1700000300x30'}

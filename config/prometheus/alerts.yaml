@@ -486,7 +486,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The shadow node {{ $labels.instance }} and the legacy process disagree about the leader
+          summary: The shadow node {{ $labels.instance }} and the Python orchestrator disagree about the leader
           description: >-
             They have reported different leaders for 5 minutes. `shadow` in GET /status shows both.
           runbook: docs/runbook.md#a-shadow-disagrees
@@ -497,6 +497,6 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: The legacy process shadowed by {{ $labels.instance }} is not responding
+          summary: The Python orchestrator shadowed by {{ $labels.instance }} is not responding
           description: No comparison is possible. `shadow.error` in GET /status has the reason.
           runbook: docs/runbook.md#a-shadow-disagrees

@@ -115,7 +115,7 @@ async fn fetch_status(endpoint: &Endpoint) -> Result<Value, String> {
     }
 }
 
-/// Periodically polls all orchestratores concurrently, and records which of them claim to be the
+/// Periodically polls all orchestrators concurrently, and records which of them claim to be the
 /// leader.
 async fn count_leaders_loop(endpoints: &[Endpoint], shadow: &ArcSwap<Shadow>) {
     loop {
@@ -141,7 +141,7 @@ async fn count_leaders_loop(endpoints: &[Endpoint], shadow: &ArcSwap<Shadow>) {
     }
 }
 
-/// Returns the name of a orchestrator if its status claims leadership.
+/// Returns the name of an orchestrator if its status claims leadership.
 fn claimed_leader(status: &Value) -> Option<NodeId> {
     let is_leader = status["is_leader"] == true || status["role"] == "leader";
     if !is_leader {

@@ -78,7 +78,7 @@ pub struct SummaryResponse {
     pub work: Option<WorkSetup>,
     /// The current leader's summary, if the node has a recent one.
     pub summary: Option<Summary>,
-    /// The version of the requested [`Topic`]. 0.4.0 sends none, and cannot wait for a change.
+    /// The version of the requested [`Topic`].
     pub version: Option<u64>,
 }
 

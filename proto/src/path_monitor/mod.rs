@@ -69,7 +69,7 @@ pub struct Answer {
 /// The reply to a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// The host does not know the source address, or runs a release before 0.8.0.
+    /// The host does not know the source address.
     Echo,
     Answer(Answer),
 }

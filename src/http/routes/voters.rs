@@ -80,7 +80,7 @@ fn voter_entries(context: &RequestContext<'_>) -> Vec<VoterEntry> {
     }
 
     // Without a voter set, show the configured voters: they are bootstrapping the cluster, or their
-    // vote store has the format of 31724bf, which does not record voters.
+    // vote store has only short slots, which do not record voters.
     let mut entries = Vec::new();
     for &id in &context.info.config.voters {
         if let Some(address) = context.gossip_address(id) {

@@ -179,7 +179,6 @@ async fn fetch_report(mut reader: Reader) -> Result<WorkResponse, String> {
     match timeout(FETCH_TIMEOUT, reader.get(PATH, MAX_REPORT_BYTES)).await {
         Ok(Ok((StatusCode::OK, body))) => serde_json::from_slice(&body)
             .map_err(|error| format!("sent an invalid response: {error}")),
-        Ok(Ok((StatusCode::NOT_FOUND, _))) => Err("runs an earlier release".to_owned()),
         Ok(Ok((status, _))) => Err(format!("responded with {status}")),
         Ok(Err(error)) => Err(format!("is unreachable: {error}")),
         Err(_) => Err("did not respond".to_owned()),

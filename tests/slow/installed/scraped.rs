@@ -260,7 +260,7 @@ fn alerts_fire_only_on_faults() {
     expect_alerts(&prometheus, "recovered", &[], &[]);
 }
 
-/// Every voter has a shadow. The first shadow compares itself with a legacy process.
+/// Every voter has a shadow. The first shadow compares itself with a Python orchestrator.
 #[test]
 #[ignore = "takes minutes: cargo test --test slow -- --ignored scraped"]
 fn shadows_raise_only_shadow_alerts() {
@@ -299,12 +299,12 @@ fn shadows_raise_only_shadow_alerts() {
     legacy.set("leader_id", "gone".into());
     expect_alerts(
         &prometheus,
-        "the legacy process names an unknown leader",
+        "the Python orchestrator names an unknown leader",
         &["ShadowDisagrees"],
         &[],
     );
     legacy.set("leader_id", NAMES[2].into());
-    expect_alerts(&prometheus, "the legacy process names a live leader", &[], &[]);
+    expect_alerts(&prometheus, "the Python orchestrator names a live leader", &[], &[]);
     legacy.fail();
-    expect_alerts(&prometheus, "the legacy process fails", &["ShadowAlone"], &[]);
+    expect_alerts(&prometheus, "the Python orchestrator fails", &["ShadowAlone"], &[]);
 }
