@@ -120,6 +120,7 @@ impl Server {
         let this_minute = unix_minute((self.shared.wall_clock)());
         if !self.join_limiter.is_blocked(this_minute, source) {
             self.join_limiter.record_failure(this_minute, source);
+            let source = source.to_canonical();
             warn!(%source, "refused a join request from an earlier release; upgrade the joining machine");
         }
 
