@@ -26,6 +26,9 @@ const ADDRESS_MARGIN: Nanos = 1_370 * MS;
 /// The time in which a queue fills.
 const RAMP: Nanos = 5 * SECOND;
 
+/// The longest gap after a sudden delay on every link, which also costs an election over those links.
+const MAX_GAP_WITH_ELECTION: Nanos = 11 * SECOND;
+
 #[derive(Clone, Copy, Debug)]
 enum Work {
     Address,
@@ -141,8 +144,7 @@ fn round_trips(limit: Nanos) -> Vec<Nanos> {
 #[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn default_address_stays_up_under_congestion() {
     for (holder, slow) in PLACEMENTS {
-        // A sudden delay on every link also costs an election over those links.
-        let max_step_gap = if slow.len() == 1 { 3 * SECOND } else { 6 * SECOND };
+        let max_step_gap = if slow.len() == 1 { 3 * SECOND } else { MAX_GAP_WITH_ELECTION };
         for round_trip in round_trips(1_200 * MS) {
             for (ramp, max_gap) in [(0, max_step_gap), (RAMP, 100 * MS)] {
                 let case = format!(
@@ -166,6 +168,24 @@ fn default_address_stays_up_under_congestion() {
             }
         }
     }
+}
+
+/// The gap depends on the timing of that election, so a single seed says little about it.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
+fn sudden_congestion_of_every_link_often_costs_less_than_six_seconds() {
+    let mut gaps = Vec::new();
+    for seed in 1..=100 {
+        let options = Options { drift_ppm: 10_000, ..options(seed) };
+        let world = World::new(options, Mutation::None, false);
+        let mut trial = Trial::start(world, FOLLOWER, Work::Address, DEFAULT_TTL);
+        let gap = trial.congest(&[LEADER, FOLLOWER, WITNESS], 1_200 * MS, 0);
+        assert!(gap <= MAX_GAP_WITH_ELECTION, "seed {seed}: down for {:?}", duration(gap));
+        gaps.push(gap);
+    }
+
+    let short_gaps = gaps.iter().filter(|&&gap| gap <= 6 * SECOND).count();
+    assert!(short_gaps > 40, "{gaps:?}");
 }
 
 /// Late acks look like the loss of many members, to which only a larger cluster reacts with a roll call.
