@@ -639,7 +639,6 @@ const A: u8 = 0;
 const B: u8 = 1;
 const C: u8 = 2;
 const AB: u8 = 0b011;
-const AC: u8 = 0b101;
 const BC: u8 = 0b110;
 const ABC: u8 = 0b111;
 
