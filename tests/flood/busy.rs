@@ -130,5 +130,5 @@ fn scheduling_applies_to_node_but_not_work() {
     assert!(nice_values.iter().filter(|nice| **nice == -7).count() >= 3, "{nice_values:?}");
     assert!(proc_status_field(pid, "VmLck:") > 0);
     // A setting that could not be applied stays a warning, unlike voters that have yet to be seen.
-    wait_for("no warnings", || (cluster.status(leader).0["warnings"] == json!([])).then_some(()));
+    wait_for("no warnings", || (cluster.status(leader).0["problems"] == json!([])).then_some(()));
 }
