@@ -204,22 +204,6 @@ impl LockArgs {
             has_shell_code: service.notify.is_some()
                 || service.claim.is_some()
                 || service.health.as_deref().is_some_and(|check| !check.starts_with("http://")),
-            newest_option: self.newest_option(),
-        }
-    }
-
-    /// Returns an option that only the releases that support this command line accept.
-    const fn newest_option(&self) -> &'static str {
-        let Self { job, service, .. } = self;
-        let holds_only_lock = job.command.is_empty() && service.addresses.is_empty();
-        if service.claim_timeout.is_some() {
-            "--claim-timeout=1m"
-        } else if holds_only_lock || service.claim.is_some() || job.kill_mode.is_some() {
-            "--claim=:"
-        } else if service.notify.is_some() {
-            "--notify=:"
-        } else {
-            "--install"
         }
     }
 }

@@ -44,8 +44,6 @@ pub struct Request<'a> {
     pub is_server: bool,
     /// Whether an option, such as `--claim`, runs shell code.
     pub has_shell_code: bool,
-    /// An option that only the releases that support this command line accept.
-    pub newest_option: &'a str,
 }
 
 /// Installs the command line of this process, whose arguments have been validated.
@@ -78,7 +76,7 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
         )));
     }
 
-    let drop_in = settings(request, installed_binary(&template, request)?)?;
+    let drop_in = settings(request, installed_binary(&template)?)?;
     let text = drop_in.render()?;
 
     let has_changed = old_text.as_ref() != Some(&text);
@@ -185,7 +183,7 @@ fn exec_start(path: &Path) -> Option<String> {
 
 /// Returns the binary that the template runs. Unlike this process's own, which may be a download in
 /// a home directory, it stays in place and is upgraded with the node.
-fn installed_binary(template: &Path, request: &Request<'_>) -> Result<OsString, Failure> {
+fn installed_binary(template: &Path) -> Result<OsString, Failure> {
     let line = exec_start(template).unwrap_or_default();
     let binary = line.split_whitespace().next().unwrap_or_default();
     if !binary.ends_with("/ringrift-p2p") {
@@ -195,10 +193,9 @@ fn installed_binary(template: &Path, request: &Request<'_>) -> Result<OsString, 
         )));
     }
 
-    if command(&[binary, "lock", request.newest_option, "--help"], "").is_err() {
+    if command(&[binary, "lock", "--help"], "").is_err() {
         return Err(refuse(&format!(
-            "the unit would run {binary}, which is missing or from an earlier release: upgrade \
-             this machine first"
+            "the unit would run {binary}, which is missing or does not work: install it again"
         )));
     }
     Ok(binary.into())
