@@ -26,8 +26,7 @@ pub(super) fn binaries_with_previous_release() -> TempDir {
     directory
 }
 
-#[test]
-#[ignore = "takes minutes; part of `.ci/run package`"]
+#[test(part = "systemd")]
 fn hardened_machine_is_repaired_and_purged() {
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
@@ -108,8 +107,7 @@ fn purge_stops_the_address_helper_and_can_be_repeated() {
     assert_eq!(leftovers, "/etc/systemd/system/ringrift-address@.service");
 }
 
-#[test]
-#[ignore = "takes minutes; part of `.ci/run package`"]
+#[test(part = "systemd")]
 fn upgraded_machine_holds_the_leaders_address_with_one_binary() {
     let (binaries, (_hub, nets)) = (binaries_with_previous_release(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
@@ -132,8 +130,7 @@ fn upgraded_machine_holds_the_leaders_address_with_one_binary() {
     assert_eq!(a.run("find /etc/systemd /usr/local -name '*ringrift*'"), "");
 }
 
-#[test]
-#[ignore = "takes minutes; part of `.ci/run package`"]
+#[test(part = "systemd")]
 fn setup_upgrades_what_install_sh_has_installed() {
     let (binaries, (_hub, nets)) = (binaries_with_previous_release(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
