@@ -13,7 +13,7 @@ use support::bridge::Bridge;
 use support::systemd::machine::Machine;
 
 /// Installs the files of the machine `$HOSTNAME`, with the owners and modes that git does not keep.
-/// The binary under test, with one more byte, stands in for the one that the manifest lists.
+/// The binary under test, with one more byte, replaces the one that the manifest lists.
 const RESTORE: &str = r#"
 systemd-sysusers --inline 'u ringrift-p2p -' 'g ringrift-admin -'
 cp -r /tmp/dist/machines/$HOSTNAME/. /
