@@ -50,6 +50,13 @@ pub(super) fn exit_for_ending(
             ));
             Ok(propagate(status, was_interrupted))
         }
+        Ending::FailedAtShutdown(status) => {
+            note(&format!(
+                "warning: job {name} failed while this machine was shutting down, and does not \
+                 count as finished"
+            ));
+            Ok(Exit::Propagated(status))
+        }
         Ending::Exited(status) | Ending::Signalled(status) => {
             Ok(propagate(status, was_interrupted))
         }
@@ -83,7 +90,7 @@ pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, 
     let caveat = if within > WIDE_WINDOW {
         format!(
             ". Any run that is due within {} of a forced one is skipped; to avoid that, use \
-             `ringrift-p2p lock {name} -- COMMAND`",
+             `ringrift-p2p lock -n {name} -- COMMAND`",
             format_duration(within)
         )
     } else {
@@ -170,4 +177,17 @@ pub(super) fn request_failure(config: &Config, error: RequestError) -> Failure {
 
 pub(super) fn note(text: &str) {
     write_before_exit(&format!("{text}\n"));
+}
+
+/// Returns whether cron may mail standard error, which is neither a terminal nor the journal.
+pub(super) fn is_stderr_mailed() -> bool {
+    !io::stderr().is_terminal() && !is_stderr_the_journal()
+}
+
+/// A cron job can inherit `JOURNAL_STREAM` from cron's own unit, so the variable counts only if it
+/// has the device and inode of the stream, as `systemd.exec(5)` recommends.
+fn is_stderr_the_journal() -> bool {
+    let Ok(stream) = std::env::var("JOURNAL_STREAM") else { return false };
+    let Ok(stat) = rustix::fs::fstat(io::stderr()) else { return false };
+    stream == format!("{}:{}", stat.st_dev, stat.st_ino)
 }

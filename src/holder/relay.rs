@@ -66,6 +66,8 @@ pub(super) struct Launch {
     /// See [`Assignment::fails_fast`].
     pub(super) fails_fast: bool,
     pub(super) kill_mode: KillMode,
+    /// See [`Assignment::linger`].
+    pub(super) linger: Option<Duration>,
     pub(super) has_check: bool,
 }
 
@@ -206,7 +208,7 @@ struct Relay {
 impl Relay {
     fn start(
         session: &mut Session,
-        Launch { command, spare, fails_fast, kill_mode, has_check }: Launch,
+        Launch { command, spare, fails_fast, kill_mode, linger, has_check }: Launch,
         report: CandidateReport,
         signals: &SignalQueue,
     ) -> io::Result<Self> {
@@ -227,6 +229,7 @@ impl Relay {
             has_check,
             fails_fast,
             kill_mode,
+            linger,
             reports_failure: is_installed || session.config().service.is_some(),
         };
 

@@ -29,6 +29,9 @@ pub struct Options {
     /// The program and its arguments. If it is empty, this process holds the lock itself.
     pub command: Vec<OsString>,
     pub kill_mode: KillMode,
+    /// How long to wait for the work that the command leaves behind. `None` if the command may be a
+    /// service, whose exit must lead to a prompt handover.
+    pub linger: Option<Duration>,
     pub check: Option<ServiceCheck>,
     /// The shell code of `--claim`.
     pub claim: Option<String>,
@@ -119,6 +122,7 @@ async fn run_command(
             let launch = Launch {
                 command: options.command.clone(),
                 kill_mode: options.kill_mode,
+                linger: options.linger,
                 has_check: options.check.is_some(),
                 spare,
                 fails_fast: wait.is_some(),

@@ -8,9 +8,8 @@ use ringrift_client::session::Config;
 use ringrift_proto::locks::{ADDRESS_MARGIN, DEFAULT_GRACE};
 use ringrift_proto::time::format_duration;
 use serde::Deserialize;
-use std::env;
-use std::io::{self, IsTerminal as _};
 
+use super::outcome::is_stderr_mailed;
 use crate::node_client::{NodeUrl, get_with_timeout, parse};
 use crate::telemetry::log_queue::write_before_exit;
 
@@ -32,7 +31,7 @@ struct Status {
 pub(super) async fn warn(config: &Config) -> Infallible {
     if let Some(ttl) = config.ttl
         && config.job.is_none()
-        && (config.service.is_some() || io::stderr().is_terminal() || is_stderr_the_journal())
+        && (config.service.is_some() || !is_stderr_mailed())
         && let Some(lease) = fetch_lease(&config.node).await
         && lease > MAX_TRANSIENT_LEASE
         && ttl <= lease + stopping_time(config, ttl)
@@ -47,14 +46,6 @@ pub(super) async fn warn(config: &Config) -> Infallible {
     }
 
     pending().await
-}
-
-/// A cron job can inherit `JOURNAL_STREAM` from cron's own unit, so the variable counts only if it
-/// has the device and inode of the stream, as `systemd.exec(5)` recommends.
-fn is_stderr_the_journal() -> bool {
-    let Ok(stream) = env::var("JOURNAL_STREAM") else { return false };
-    let Ok(stat) = rustix::fs::fstat(io::stderr()) else { return false };
-    stream == format!("{}:{}", stat.st_dev, stat.st_ino)
 }
 
 /// Returns how long before the end of the TTL the work is interrupted.

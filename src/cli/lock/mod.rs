@@ -24,6 +24,9 @@ use crate::telemetry::log_queue::write_before_exit;
 /// The longest window that the job history can store.
 const MAX_WINDOW: Duration = Duration::from_millis(u32::MAX as u64);
 
+/// How long a command that is expected to finish may leave work behind, unless `--linger` is given.
+const DEFAULT_LINGER: Duration = Duration::from_secs(15 * 60);
+
 /// The part of the help that both commands share.
 macro_rules! command_help {
     () => {
@@ -32,7 +35,8 @@ The command runs as it would under flock(1), with the same standard input, termi
 priority. The differences:
   - SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM and SIGWINCH are forwarded, unless they were ignored at \
 startup, as under nohup.
-  - Processes that the command leaves behind get the grace period to finish, then SIGTERM, then SIGKILL after a second grace period. \
+  - Processes that the command leaves behind are stopped before the lock is released. Daemons, and others that --linger does \
+not wait for, get the grace period to finish, then SIGTERM, then SIGKILL after a second grace period. \
 If SIGTERM was received, they have at least 15s (or --grace) from then, unless the lock expires.
   - RINGRIFT_CLUSTER_AUTH_TOKEN is removed from the command's environment; RINGRIFT_CLUSTER_AUTH_TOKEN_FILE is passed through.
   - An empty file, or a binary for another processor, fails to start with status 126 instead of being run by /bin/sh.
@@ -59,6 +63,7 @@ Exit status: the command's exit status, or 128 plus the signal that killed it. O
    64  invalid arguments, or the command is missing or not executable (checked before locking)
    69  the node did not respond within a minute (less with -n or --wait)
    75  the lock was not acquired, was lost, or moved to another machine
+  124  the command succeeded, but the processes that it left behind were stopped after --linger
   126, 127  the lock was acquired, but the command could not be executed (127: not found)"
 );
 
@@ -72,8 +77,8 @@ The shell runs the rest of the line on every machine, so `| gzip > FILE` after t
 pipes, redirections and && inside the job, with a script or with:
   ringrift-p2p once backup -- bash -o pipefail -c 'dump | gzip > FILE'
 
-A run is finished when the command exits on its own, with any status. A run that is interrupted (by a signal to `once`, a \
-shutdown, or the loss of the lock) or cannot start goes to another machine that is waiting. `ringrift-p2p jobs` shows the \
+A run is finished when the command exits on its own, with any status. A run that is interrupted (by a signal to `once` \
+or the loss of the lock), fails during a shutdown, or cannot start goes to another machine that is waiting. `ringrift-p2p jobs` shows the \
 recorded runs.
 
 Missed runs do not pile up: a waiting invocation is superseded by a later one that is outside its window and has the same \
@@ -87,6 +92,7 @@ Exit status: the command's exit status on the machine that runs it, and 0 on the
    64  invalid arguments, or the command is missing or not executable (checked before locking)
    69  the node did not respond within a minute (less with --wait)
    75  the lock was lost, --wait expired, a later invocation superseded this one, --no-retry prevented repeating an interrupted run, or this invocation is so late that the history no longer shows whether the job ran
+  124  the command succeeded, but the processes that it left behind were stopped after --linger
   126, 127  the lock was acquired, but the command could not be executed (127: not found)"
 );
 
@@ -180,6 +186,18 @@ pub struct JobArgs {
     /// always goes to every process.
     #[arg(long, value_name = "MODE")]
     pub kill_mode: Option<KillMode>,
+    /// How long to keep the lock for processes that the command leaves behind (default: 15m for a job)
+    ///
+    /// They may finish their work, as under flock. At the limit they are stopped, and the run has
+    /// failed. Daemons, which lead their own session as ssh-agent does, are not waited for, and are
+    /// stopped afterwards. With 0, nothing is waited for.
+    ///
+    /// `lock` waits only if its command exits with status 0.
+    ///
+    /// Default: 15m for `once`, and for `lock` with -n or -w. Otherwise `lock` does not wait, because
+    /// it may be running a service.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub linger: Option<Duration>,
     /// The node to request the lock from.
     #[command(flatten)]
     pub target: TargetArgs,
@@ -229,10 +247,15 @@ impl JobArgs {
         })
     }
 
-    /// Returns the options of a plain lock.
-    fn into_options(self, wait: Option<Duration>) -> Options {
+    /// Returns the options of a plain lock. `is_task` says that the command is expected to finish.
+    fn into_options(self, wait: Option<Duration>, is_task: bool) -> Options {
         let kill_mode = self.kill_mode.unwrap_or_default();
-        Options { wait, command: self.command, kill_mode, ..Options::default() }
+        let mut linger = self.linger;
+        if is_task {
+            // Any leftover gets the grace period, so the default must not cut that short.
+            linger.get_or_insert(DEFAULT_LINGER.max(self.grace.unwrap_or_default()));
+        }
+        Options { wait, command: self.command, kill_mode, linger, ..Options::default() }
     }
 }
 
@@ -256,10 +279,8 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
 
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
     let ServiceArgs { claim, notify, .. } = args.service;
-    holder::run(
-        &config,
-        &Options { check, claim, claim_timeout, notify, ..args.job.into_options(wait) },
-    )
+    let options = args.job.into_options(wait, wait.is_some());
+    holder::run(&config, &Options { check, claim, claim_timeout, notify, ..options })
 }
 
 /// `once`: runs the command on one of the machines that invoke it.
@@ -282,7 +303,7 @@ pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
     let run = Job { within, due, force, no_retry, command_digest };
     let config = Config { job: Some(run), ..job.config()? };
     config.validate().map_err(Failure::usage)?;
-    holder::run(&config, &job.into_options(wait))
+    holder::run(&config, &job.into_options(wait, true))
 }
 
 /// Identifies a command line without revealing it to the node.

@@ -138,6 +138,9 @@ impl ServiceArgs {
         if job.kill_mode.is_some() && !has_program {
             return Err("--kill-mode has no effect without a command".to_owned());
         }
+        if job.linger.is_some() && !has_program {
+            return Err("--linger has no effect without a command".to_owned());
+        }
 
         let prefer = prefer.iter().map(ToString::to_string).collect();
         Ok(Some(Service { addresses: addresses.clone(), prefer, has_program }))

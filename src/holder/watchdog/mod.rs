@@ -16,9 +16,11 @@
 //!    `pkill ringrift` does not match.
 //! 5. The lock's [addresses](super::addresses) are assigned before the command starts, and removed
 //!    when it is told to stop. The lock is not released until they are gone.
+//! 6. Waiting for the command's [`leftovers`] postpones no deadline of the lock.
 
 mod driver;
 mod launch;
+mod leftovers;
 pub mod signals;
 mod supervision;
 pub mod tree;
@@ -84,6 +86,8 @@ pub struct Assignment {
     /// Whether to give up if an address cannot be assigned, rather than keep trying.
     pub fails_fast: bool,
     pub kill_mode: KillMode,
+    /// See [`Options::linger`](super::Options::linger).
+    pub linger: Option<Duration>,
     /// Whether the leader is told if the command fails.
     pub reports_failure: bool,
 }
@@ -128,6 +132,8 @@ pub enum Ending {
     Exited(u8),
     /// It exited with this status after `lock` had received a termination signal.
     Signalled(u8),
+    /// It is a job, and failed with this status while the machine was shutting down.
+    FailedAtShutdown(u8),
     /// It was stopped, and exited with this status, because the lock is moving to another machine.
     Moved(u8),
     /// It exited on the SIGTERM that warns of an expiring lock, and the lock was still held then.
@@ -158,9 +164,10 @@ impl Ending {
     pub const fn report(&self) -> Report {
         let (outcome, exit_status) = match *self {
             Self::Exited(status) => (Outcome::Finished, Some(status)),
-            Self::Signalled(status) | Self::Moved(status) | Self::Stopped { status, .. } => {
-                (Outcome::Interrupted, Some(status))
-            }
+            Self::Signalled(status)
+            | Self::FailedAtShutdown(status)
+            | Self::Moved(status)
+            | Self::Stopped { status, .. } => (Outcome::Interrupted, Some(status)),
             Self::Lost { status, .. } => (Outcome::Interrupted, status),
             Self::NotStarted { status, .. } => (Outcome::NotStarted, Some(status)),
             Self::Unassigned(_) => (Outcome::NotStarted, None),
@@ -363,7 +370,8 @@ struct Inbox {
     signals: SignalQueue,
     /// Signals from `lock` that have yet to be forwarded, and whether each was broadcast.
     relayed: Vec<(i32, bool)>,
-    /// The first termination signal that `lock` or the watchdog has received.
+    /// The first termination signal that `lock` or the watchdog has received. A SIGHUP gives way to
+    /// any other, because it may be forgotten.
     termination: Option<i32>,
     /// Whether the watchdog itself has received SIGTERM since the last tick.
     has_received_sigterm: bool,
@@ -421,10 +429,19 @@ impl Inbox {
         self.read_messages();
         for received in self.signals.drain() {
             if received.is_termination() {
-                self.termination.get_or_insert(received.signal as i32);
+                self.record_termination(received.signal as i32);
             }
             self.has_received_sigterm |= received.signal == Signal::SIGTERM;
         }
+    }
+
+    fn record_termination(&mut self, number: i32) {
+        self.forget_hangup();
+        self.termination.get_or_insert(number);
+    }
+
+    fn forget_hangup(&mut self) {
+        self.termination.take_if(|number| *number == Signal::SIGHUP as i32);
     }
 
     const fn is_terminating(&self) -> bool {
@@ -465,7 +482,7 @@ impl Inbox {
             match message {
                 ToWatchdog::Start(start) => assignment = Some(start),
                 ToWatchdog::Report(report) => self.next_report = Some(report),
-                ToWatchdog::Terminating(number) => _ = self.termination.get_or_insert(number),
+                ToWatchdog::Terminating(number) => self.record_termination(number),
                 ToWatchdog::Signal { number, broadcast } => self.relayed.push((number, broadcast)),
                 ToWatchdog::Flushed => self.is_flushed = true,
             }
@@ -475,6 +492,7 @@ impl Inbox {
 
     /// Waits until `termination` reflects every signal that `lock` has received so far.
     async fn flush(&mut self) {
+        self.is_flushed = false;
         self.send(&FromWatchdog::Flush);
         let reply = async {
             self.receive();

@@ -10,11 +10,12 @@
 //! 2. The lock may be released only after [`Event::Gone`].
 
 use core::time::Duration;
-use nix::sys::signal::Signal;
+use nix::sys::signal::{SigSet, Signal};
 use ringrift_client::session::{Config, Grant, Status};
 
 use super::Ending;
 use super::signals::TERMINATION;
+use crate::process::descendants::exit_code;
 
 /// How long a command may take to stop after `locks move`, a drain or a SIGTERM to `lock`, unless
 /// `--grace` is given.
@@ -28,6 +29,22 @@ const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 /// How often SIGKILL is repeated until [`KILL_TIMEOUT`], to catch processes that were being forked.
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How often to look at unfinished work, which may turn into a daemon without any event.
+const WORK_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The exit status of a command that has succeeded, but whose leftovers have not finished in time.
+/// timeout(1) uses it too.
+const TIMED_OUT: u8 = 124;
+
+/// How to wait for the unfinished work among the [leftovers](super::leftovers) of a command.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Linger {
+    /// Zero turns the wait off.
+    pub(super) limit: Duration,
+    /// How long the wait may last before it is reported.
+    pub(super) report_after: Duration,
+}
 
 #[derive(Clone, Debug)]
 pub(super) enum Event {
@@ -52,6 +69,13 @@ pub(super) enum Event {
     Exited(u8),
     /// That exit coincided with a termination signal, or with the death of `lock`.
     Interrupted,
+    /// That exit was a failure, and the machine is shutting down.
+    ShuttingDown,
+    /// Whether any leftover is unfinished work. It precedes each tick, and [`Event::Gone`], while
+    /// [`Supervision::watches_leftovers`].
+    Leftovers {
+        has_work: bool,
+    },
     /// No process of the command is left.
     Gone,
     /// Acts on the state of the lock, and on the deadlines that have passed.
@@ -68,6 +92,12 @@ pub(super) enum Action {
     ResetTerminated,
     /// Send SIGKILL to every process.
     Kill,
+    /// Say that the lock is kept for unfinished work.
+    ReportWait,
+    /// Warn that this work is about to be stopped, because the wait has reached its limit.
+    ReportTimeout,
+    /// Name the leftovers that are about to be stopped, although nobody has asked for a stop.
+    ReportLeftovers,
     /// Warn that the command has been killed, this long after it was told to stop.
     ReportKill(Duration),
     /// Warn that processes have survived SIGKILL, and that the lock is kept for them.
@@ -86,6 +116,7 @@ pub(super) enum Action {
 /// Running <-> Expiring --------------------------> Killing
 /// Running  or Expiring -> Lingering -> Stopping -> Killing
 /// Running  or Expiring --------------> Stopping
+///            Lingering <-> Waiting --> Stopping
 /// ```
 ///
 /// [`Event::Gone`] ends the supervision in any stage.
@@ -104,7 +135,13 @@ enum Stage {
     /// The command has exited, and the processes that it left behind may finish on their own.
     ///
     /// Becomes `Stopping` at `until`, or earlier if the lock moves, is lost or is about to expire.
+    /// Becomes `Waiting` if there is a [`Wait`], and some of the processes are unfinished work.
     Lingering { until: Duration },
+    /// The command has exited, but its work goes on. Whatever stops that work interrupts the run.
+    ///
+    /// Returns to `Lingering` when only daemons are left, or at a termination signal. Becomes
+    /// `Stopping` at the limit, or earlier if the lock moves, is lost or is about to expire.
+    Waiting,
     /// Every process has had SIGTERM, and no renewal changes that.
     ///
     /// Becomes `Killing` at `kill_at`, or just before the lock's deadline if that is earlier.
@@ -147,16 +184,36 @@ struct Exit {
     status: u8,
     cause: Cause,
     was_interrupted: bool,
+    is_due_to_shutdown: bool,
+}
+
+impl Exit {
+    /// Keeps the run from looking like a success, because its work was cut short.
+    const fn fail_with(&mut self, status: u8) {
+        if self.status == 0 {
+            self.status = status;
+        }
+    }
+}
+
+/// The deadlines of the wait for unfinished work.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    ends_at: Duration,
+    /// `None` once the wait has been reported.
+    report_at: Option<Duration>,
 }
 
 #[derive(Debug)]
 pub(super) struct Supervision {
     stage: Stage,
     exit: Option<Exit>,
+    linger: Linger,
+    /// Set from the command's exit, for as long as its unfinished work is to be waited for.
+    wait: Option<Wait>,
     /// The grace period of a planned stop. That of an expiring lock is in the grant.
     stop_grace: Duration,
-    /// A job is not moved, as it would have to start over.
-    is_movable: bool,
+    is_job: bool,
     grant: Grant,
     is_revoked: bool,
     /// Why the latest renewal failed.
@@ -164,7 +221,10 @@ pub(super) struct Supervision {
     /// The grant at the time when `lock` was suspended, or `None` while it is running. Later
     /// renewals do not extend the command's deadlines.
     grant_at_suspend: Option<Grant>,
-    has_forwarded_termination: bool,
+    /// The termination signals that the command has had from the watchdog.
+    forwarded: SigSet,
+    /// When `lock` last received SIGHUP.
+    hangup_received_at: Option<Duration>,
     /// When `lock` received SIGTERM. Other signals do not always mean that the command should stop:
     /// many servers reload on SIGHUP.
     sigterm_received_at: Option<Duration>,
@@ -175,17 +235,20 @@ pub(super) struct Supervision {
 }
 
 impl Supervision {
-    pub(super) fn new(config: &Config, grant: Grant) -> Self {
+    pub(super) fn new(config: &Config, grant: Grant, linger: Linger) -> Self {
         Self {
             stage: Stage::Running,
             exit: None,
+            linger,
+            wait: None,
             stop_grace: config.grace.unwrap_or(STOP_GRACE),
-            is_movable: config.job.is_none(),
+            is_job: config.job.is_some(),
             grant,
             is_revoked: false,
             failure: None,
             grant_at_suspend: None,
-            has_forwarded_termination: false,
+            forwarded: SigSet::empty(),
+            hangup_received_at: None,
             sigterm_received_at: None,
             is_unit_terminated: false,
             stop_requested_at: None,
@@ -215,14 +278,23 @@ impl Supervision {
             Event::Orphaned { has_protected } => self.on_orphaned(now, has_protected),
             Event::Exited(status) => self.on_exit(now, status),
             Event::Interrupted => {
+                self.end_wait(now);
                 if let Some(exit) = &mut self.exit {
                     exit.was_interrupted = true;
                 }
             }
+            Event::ShuttingDown => {
+                self.end_wait(now);
+                if let Some(exit) = &mut self.exit {
+                    exit.is_due_to_shutdown = true;
+                }
+            }
+            Event::Leftovers { has_work } => self.on_leftovers(now, has_work),
             Event::Gone => self.actions.push(Action::Release(self.ending(now))),
             Event::Tick => {
                 self.resume_if_renewed(now);
                 self.stop_if_due(now);
+                self.report_wait_if_due(now);
                 self.kill_if_due(now);
             }
         }
@@ -240,6 +312,23 @@ impl Supervision {
         self.stage == Stage::Running && self.sigterm_received_at.is_none()
     }
 
+    /// Returns whether [`Event::Leftovers`] matters.
+    pub(super) const fn watches_leftovers(&self) -> bool {
+        self.wait.is_some()
+    }
+
+    /// Returns whether the lock is kept for the unfinished work of a command that has exited.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.stage == Stage::Waiting
+    }
+
+    /// Returns whether an exit with `status` shows that the command has carried on after a SIGHUP. An
+    /// earlier success may only mean that it has saved its state, and a shell runs a trap that exits
+    /// only once its current command has ended.
+    pub(super) fn has_outlived_hangup(&self, now: Duration, status: u8) -> bool {
+        status == 0 && self.hangup_received_at.is_some_and(|at| now >= at + self.stop_grace)
+    }
+
     /// Returns when the processes get SIGKILL, unless an event changes that.
     pub(super) fn kill_at(&self) -> Duration {
         match self.stage {
@@ -253,6 +342,7 @@ impl Supervision {
     pub(super) fn next_deadline(&self, now: Duration) -> Option<Duration> {
         let of_stage = match self.stage {
             Stage::Lingering { until } => Some(until),
+            Stage::Waiting => Some(now + WORK_POLL_INTERVAL),
             Stage::Killing { since, .. } if now < since + KILL_TIMEOUT => Some(now + KILL_INTERVAL),
             Stage::Killing { since, .. } => Some(since + STUCK_AFTER),
             _ => None,
@@ -278,7 +368,7 @@ impl Supervision {
     /// Returns why the watchdog has asked the command to stop, if it has.
     fn cause(&self) -> Option<Cause> {
         match &self.stage {
-            Stage::Running | Stage::Lingering { .. } => None,
+            Stage::Running | Stage::Lingering { .. } | Stage::Waiting => None,
             Stage::Expiring { reason, .. } => Some(Cause::Expiring(reason.clone())),
             Stage::Stopping { cause, .. } | Stage::Killing { cause, .. } => Some(cause.clone()),
         }
@@ -286,11 +376,16 @@ impl Supervision {
 
     /// Forwards a signal, unless the command has received it too.
     fn on_signal(&mut self, now: Duration, signal: Signal, is_broadcast: bool, is_in_group: bool) {
-        if signal == Signal::SIGTERM {
-            self.on_sigterm(now, is_broadcast);
+        let is_termination = TERMINATION.contains(&signal);
+        if is_termination {
+            self.interrupt_wait(now, signal);
+        }
+        match signal {
+            Signal::SIGTERM => self.on_sigterm(now, is_broadcast),
+            Signal::SIGHUP => self.hangup_received_at = Some(now),
+            _ => {}
         }
 
-        let is_termination = TERMINATION.contains(&signal);
         if self.exit.is_some() {
             if is_termination && !is_broadcast && matches!(self.stage, Stage::Lingering { .. }) {
                 self.stage = Stage::Lingering { until: now };
@@ -302,7 +397,9 @@ impl Supervision {
             return;
         }
 
-        self.has_forwarded_termination |= is_termination;
+        if is_termination {
+            self.forwarded.add(signal);
+        }
         if signal == Signal::SIGTERM {
             // A shell script does not forward SIGTERM, and runs its trap only when its current
             // command has exited.
@@ -367,16 +464,78 @@ impl Supervision {
             None => Cause::Exited,
         };
 
+        if self.has_outlived_hangup(now, status) {
+            self.forwarded.remove(Signal::SIGHUP);
+        }
+
         match self.stage {
-            // Leftover processes, such as a log compressor, get the grace period to finish.
-            Stage::Running if cause == Cause::Exited && !self.has_forwarded_termination => {
+            // Leftover processes, such as a log compressor, get at least the grace period to finish.
+            Stage::Running if cause == Cause::Exited && self.forwarded == SigSet::empty() => {
                 self.linger(now + self.grant.grace);
+                self.wait = self.wait_after(now, status);
             }
             Stage::Running | Stage::Expiring { .. } => self.stage = Stage::Lingering { until: now },
             // The command may have started processes since its SIGTERM.
             _ => self.actions.push(Action::Terminate),
         }
-        self.exit = Some(Exit { status, cause, was_interrupted: false });
+        self.exit = Some(Exit { status, cause, was_interrupted: false, is_due_to_shutdown: false });
+    }
+
+    /// Returns the wait that follows the command's own exit with `status`, if any.
+    fn wait_after(&self, now: Duration, status: u8) -> Option<Wait> {
+        // Killing a job's own process is the way to cancel its run. A plain lock whose command has
+        // failed may be running a service, which another machine should take over.
+        let is_wanted = if self.is_job { !is_killed_on_request(status) } else { status == 0 };
+        if !is_wanted || self.linger.limit.is_zero() {
+            return None;
+        }
+
+        let Linger { limit, report_after } = self.linger;
+        Some(Wait { ends_at: now.saturating_add(limit), report_at: Some(now + report_after) })
+    }
+
+    fn on_leftovers(&mut self, now: Duration, has_work: bool) {
+        match self.stage {
+            Stage::Lingering { .. } if has_work && self.wait.is_some() => {
+                self.stage = Stage::Waiting;
+            }
+            // Nothing shows that the work has ended while the lock was held.
+            Stage::Waiting if !has_work && self.has_expired(now) => {
+                self.stop(now, Cause::Lost(self.failure(now)), now);
+            }
+            // The daemons get the grace period too, because a tunnel may still be sending.
+            Stage::Waiting if !has_work => self.linger(now + self.grant.grace),
+            _ => {}
+        }
+    }
+
+    /// Ends the wait because of a termination signal. If work is unfinished, so is the run.
+    fn interrupt_wait(&mut self, now: Duration, signal: Signal) {
+        if self.stage == Stage::Waiting
+            && let Some(exit) = &mut self.exit
+        {
+            exit.was_interrupted = true;
+            exit.fail_with(exit_code(None, Some(signal as i32)));
+        }
+        self.end_wait(now);
+    }
+
+    /// Leaves unfinished work no more time than any other leftover.
+    fn end_wait(&mut self, now: Duration) {
+        self.wait = None;
+        if self.stage == Stage::Waiting {
+            self.linger(now + self.grant.grace);
+        }
+    }
+
+    fn report_wait_if_due(&mut self, now: Duration) {
+        if self.stage == Stage::Waiting
+            && let Some(wait) = &mut self.wait
+            && wait.report_at.is_some_and(|at| now >= at)
+        {
+            wait.report_at = None;
+            self.actions.push(Action::ReportWait);
+        }
     }
 
     /// Forgets that the lock was about to expire, once it has been renewed and the command has
@@ -407,7 +566,8 @@ impl Supervision {
             let reason = "this process was suspended for too long".to_owned();
             self.stop(now, Cause::Lost(reason), grant.kill_at());
         }
-        if self.grant.yields && self.is_movable {
+        // A job is not moved, as it would have to start over.
+        if self.grant.yields && !self.is_job {
             self.stop(now, Cause::Moved, now + self.stop_grace);
         }
 
@@ -418,17 +578,44 @@ impl Supervision {
                 self.request_stop(now);
             }
             Stage::Lingering { until } if is_expiring || now >= until => {
+                if self.has_exited_unasked() {
+                    self.actions.push(Action::ReportLeftovers);
+                }
                 let kill_at = until.max(now) + self.grant.grace;
                 self.stop(now, Cause::Exited, kill_at.max(self.earliest_kill()));
+            }
+            Stage::Waiting if self.wait.is_some_and(|wait| now >= wait.ends_at) => {
+                if let Some(exit) = &mut self.exit {
+                    exit.fail_with(TIMED_OUT);
+                }
+                self.actions.push(Action::ReportTimeout);
+                self.stop(now, Cause::Exited, now + self.stop_grace);
+            }
+            Stage::Waiting if is_expiring => {
+                self.stop(now, Cause::Expiring(self.failure(now)), now + self.stop_grace);
             }
             _ => {}
         }
     }
 
+    fn has_exited_unasked(&self) -> bool {
+        let is_signalled = self.sigterm_received_at.is_some() || self.forwarded != SigSet::empty();
+        let Some(exit) = &self.exit else { return false };
+        exit.cause == Cause::Exited && !exit.was_interrupted && !is_signalled
+    }
+
     /// Sends SIGTERM unless that has been done, and schedules SIGKILL for `at` at the latest.
     fn stop(&mut self, now: Duration, reason: Cause, at: Duration) {
+        self.wait = None;
+        // The command has exited, but it is this stop that ends its work.
+        if self.stage == Stage::Waiting
+            && let Some(exit) = &mut self.exit
+        {
+            exit.cause = reason.clone();
+        }
+
         match &mut self.stage {
-            Stage::Running | Stage::Lingering { .. } => {
+            Stage::Running | Stage::Lingering { .. } | Stage::Waiting => {
                 self.stage = Stage::Stopping { cause: reason, kill_at: at };
                 self.request_stop(now);
             }
@@ -487,7 +674,7 @@ impl Supervision {
     }
 
     fn ending(&self, now: Duration) -> Ending {
-        let Some(Exit { status, cause, was_interrupted }) = &self.exit else {
+        let Some(Exit { status, cause, was_interrupted, is_due_to_shutdown }) = &self.exit else {
             return Ending::Lost { status: None, reason: self.failure(now) };
         };
 
@@ -501,9 +688,16 @@ impl Supervision {
             }
             Cause::Moved => Ending::Moved(*status),
             Cause::Exited if *was_interrupted => Ending::Signalled(*status),
+            Cause::Exited if *is_due_to_shutdown => Ending::FailedAtShutdown(*status),
             Cause::Exited => Ending::Exited(*status),
         }
     }
+}
+
+/// Returns whether an exit status stands for a signal with which people end a process.
+fn is_killed_on_request(status: u8) -> bool {
+    let mut signals = TERMINATION.into_iter().chain([Signal::SIGKILL]);
+    signals.any(|signal| status == exit_code(None, Some(signal as i32)))
 }
 
 #[cfg(test)]

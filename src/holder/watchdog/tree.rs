@@ -28,6 +28,12 @@ pub fn is_stopped(pid: u32) -> bool {
     stat(pid.cast_signed()).is_some_and(|stat| stat.state == 'T')
 }
 
+/// Returns the process that has created the session of `pid`. It may have exited since.
+#[must_use]
+pub fn session_leader(pid: Pid) -> Option<Pid> {
+    Pid::from_raw(stat(pid.as_raw_pid())?.session)
+}
+
 /// Returns whether a process has left the watchdog's control group, for example through `su -` or
 /// `systemd-run --scope`. A stop of the watchdog's unit neither signals nor kills such a process.
 #[must_use]

@@ -182,3 +182,30 @@ sed -n 's/^RINGRIFT_CLUSTER_AUTH_TOKEN=//p' /etc/default/ringrift-p2p >/home/mya
     assert!(printed.contains("has already run as myapp"), "{printed}");
     assert_eq!(history(a, "nightly"), "myapp a finished, root b finished");
 }
+
+/// Like cron's, this unit leaves the job alone at shutdown. The unit `slow` keeps the node up
+/// meanwhile, and the job fails as soon as the unit `server` has stopped.
+#[test(part = "systemd")]
+fn job_that_fails_during_a_shutdown_is_retried() {
+    const START_UNITS: &str = "
+systemd-run -q -u server -p ExecStopPost='/bin/rm /run/server' sh -c 'touch /run/server; exec sleep 600'
+systemd-run -q -u slow -p After=ringrift-p2p.service -p ExecStop='/bin/sleep 3' sleep 600
+until [ -e /run/server ]; do sleep 0.1; done
+systemd-run -q -u scheduler -p KillMode=process -p EnvironmentFile=/etc/default/ringrift-p2p \\
+    sh -c 'ringrift-p2p once --within 1h nightly -- nightly & wait'
+";
+    let mut pair = Pair::boot();
+    let [a, b] = &mut pair.machines;
+    b.install(
+        "nightly",
+        "echo >>/tmp/nightly.runs; while [ -e /run/server ]; do sleep 0.1; done; exit 1",
+    );
+    b.run(START_UNITS);
+    b.wait_until("test -e /tmp/nightly.runs");
+    b.power_off();
+
+    assert_eq!(history(a, "nightly"), "root b interrupted");
+    assert_eq!(a.run("ringrift-p2p once --within 1h nightly -- echo ran"), "ran");
+    a.try_run("ringrift-p2p once other -- false");
+    assert_eq!(history(a, "other"), "root a finished");
+}

@@ -3,8 +3,8 @@ use ringrift_proto::rng::Rng;
 use serde_json::json;
 
 use super::Action::{
-    Abandon, Forward, Kill, Release, ReportKill, ReportStuck, ReportSurvivors, ResetTerminated,
-    Terminate,
+    Abandon, Forward, Kill, Release, ReportKill, ReportLeftovers, ReportStuck, ReportSurvivors,
+    ReportTimeout, ReportWait, ResetTerminated, Terminate,
 };
 use super::*;
 
@@ -33,6 +33,10 @@ fn signal(signal: Signal, is_broadcast: bool) -> Event {
 
 /// Starts with a grant that leaves only the grace period at 12.9 s, and expires at 15 s.
 fn start(is_job: bool) -> Supervision {
+    start_with_linger(is_job, Duration::ZERO)
+}
+
+fn start_with_linger(is_job: bool, limit: Duration) -> Supervision {
     let job = Job {
         within: TTL,
         due: Duration::ZERO,
@@ -50,7 +54,11 @@ fn start(is_job: bool) -> Supervision {
         job: is_job.then_some(job),
         service: None,
     };
-    Supervision::new(&config, grant(Duration::ZERO, false))
+    Supervision::new(
+        &config,
+        grant(Duration::ZERO, false),
+        Linger { limit, report_after: ms(5_000) },
+    )
 }
 
 /// Asserts the actions that each event causes at its time in milliseconds, together with the tick
@@ -119,12 +127,108 @@ fn leftover_processes_get_two_grace_periods() {
     let steps: &[(_, _, &[_])] = &[
         (1_000, Event::Exited(3), &[]),
         (2_999, Event::Tick, &[]),
-        (3_000, Event::Tick, &[Terminate]),
+        (3_000, Event::Tick, &[ReportLeftovers, Terminate]),
         (4_999, Event::Tick, &[]),
         (5_000, Event::Tick, &[Kill, ReportKill(ms(2_000))]),
         (5_001, Event::Gone, &[Release(Ending::Exited(3))]),
     ];
     assert_run(start(false), steps);
+}
+
+const WORK: Event = Event::Leftovers { has_work: true };
+const NO_WORK: Event = Event::Leftovers { has_work: false };
+
+/// Returns the supervision of a command that has exited at 1 s, and may linger for a minute.
+fn with_unfinished_work(is_job: bool, status: u8) -> Supervision {
+    let mut supervision = start_with_linger(is_job, ms(60_000));
+    for event in [Event::Exited(status), WORK, Event::Tick] {
+        assert_eq!(supervision.handle(ms(1_000), event), []);
+    }
+    supervision
+}
+
+#[test]
+fn daemons_are_stopped_only_after_the_unfinished_work() {
+    for (is_job, status) in [(true, 0), (true, 3), (false, 0)] {
+        let steps: &[(_, _, &[_])] = &[
+            (5_999, WORK, &[]),
+            (6_000, WORK, &[ReportWait]),
+            (30_000, renewal(30_000, false), &[]),
+            (31_000, NO_WORK, &[]),
+            (32_999, NO_WORK, &[]),
+            (33_000, NO_WORK, &[ReportLeftovers, Terminate]),
+            (33_001, Event::Gone, &[Release(Ending::Exited(status))]),
+        ];
+        assert_run(with_unfinished_work(is_job, status), steps);
+    }
+}
+
+#[test]
+fn failed_service_and_cancelled_job_do_not_wait() {
+    for (is_job, status) in [(false, 3), (true, 143), (true, 137)] {
+        let steps: &[(_, _, &[_])] = &[(3_000, WORK, &[ReportLeftovers, Terminate])];
+        assert_run(with_unfinished_work(is_job, status), steps);
+    }
+}
+
+#[test]
+fn run_fails_at_the_limit_of_the_wait() {
+    for (status, reported) in [(0, TIMED_OUT), (3, 3)] {
+        let steps: &[(_, _, &[_])] = &[
+            (60_999, renewal(60_999, false), &[ReportWait]),
+            (61_000, WORK, &[ReportTimeout, Terminate]),
+            (75_999, renewal(75_999, false), &[]),
+            (76_000, Event::Tick, &[Kill, ReportKill(ms(15_000))]),
+            (76_001, Event::Gone, &[Release(Ending::Exited(reported))]),
+        ];
+        assert_run(with_unfinished_work(true, status), steps);
+    }
+}
+
+#[test]
+fn whatever_stops_unfinished_work_interrupts_the_run() {
+    let reason = "no leader".to_owned();
+    let expiry: &[(_, _, &[_])] = &[
+        (12_900, failed(), &[Terminate]),
+        (14_900, Event::Tick, &[Kill, ReportKill(ms(2_000))]),
+        (14_901, Event::Gone, &[Release(Ending::Lost { status: Some(0), reason })]),
+    ];
+    let sigterm: &[(_, _, &[_])] = &[
+        (2_000, signal(Signal::SIGTERM, false), &[Terminate]),
+        (2_001, Event::Gone, &[Release(Ending::Signalled(143))]),
+    ];
+    let moved: &[(_, _, &[_])] = &[
+        (2_000, renewal(2_000, true), &[Terminate]),
+        (2_001, Event::Gone, &[Release(Ending::Moved(0))]),
+    ];
+    let reason = "this machine or process was suspended".to_owned();
+    let frozen: &[(_, _, &[_])] = &[
+        (20_000, NO_WORK, &[Terminate, Kill]),
+        (20_000, Event::Gone, &[Release(Ending::Lost { status: Some(0), reason })]),
+    ];
+    for steps in [expiry, sigterm, moved, frozen] {
+        assert_run(with_unfinished_work(false, 0), steps);
+    }
+}
+
+#[test]
+fn failure_during_a_shutdown_is_not_a_finished_run() {
+    let steps: &[(_, _, &[_])] = &[
+        (1_000, Event::Exited(1), &[]),
+        (1_000, Event::ShuttingDown, &[]),
+        (3_000, WORK, &[ReportLeftovers, Terminate]),
+        (3_001, Event::Gone, &[Release(Ending::FailedAtShutdown(1))]),
+    ];
+    assert_run(start_with_linger(true, ms(60_000)), steps);
+}
+
+#[test]
+fn only_a_late_success_outlives_a_hangup() {
+    let mut supervision = start(true);
+    supervision.handle(ms(1_000), signal(Signal::SIGHUP, false));
+    assert!(supervision.has_outlived_hangup(ms(16_000), 0));
+    assert!(!supervision.has_outlived_hangup(ms(15_999), 0));
+    assert!(!supervision.has_outlived_hangup(ms(16_000), 1));
 }
 
 #[test]
@@ -171,7 +275,7 @@ fn sigterm_counts_even_if_the_exit_is_seen_first() {
 
     let steps: &[(_, _, &[_])] = &[
         (1_000, Event::Exited(0), &[]),
-        (3_000, Event::Tick, &[Terminate]),
+        (3_000, Event::Tick, &[ReportLeftovers, Terminate]),
         (4_000, signal(Signal::SIGTERM, false), &[]),
         (18_999, renewal(18_999, false), &[]),
         (19_000, Event::Tick, &[Kill, ReportKill(ms(16_000))]),
@@ -261,7 +365,7 @@ fn lock_is_kept_for_a_survivor_until_it_is_lost() {
 fn survivor_is_reported_to_the_leader_a_minute_after_the_kill() {
     let steps: &[(_, _, &[_])] = &[
         (1_000, Event::Exited(0), &[]),
-        (3_000, Event::Tick, &[Terminate]),
+        (3_000, Event::Tick, &[ReportLeftovers, Terminate]),
         (5_000, Event::Tick, &[Kill, ReportKill(ms(2_000))]),
         (6_000, Event::Tick, &[Kill, ReportSurvivors]),
         (64_999, renewal(64_999, false), &[Kill]),
@@ -311,6 +415,7 @@ impl World {
                 Event::Exited(0)
             }
             54 => Event::UnitTerminated,
+            55..75 if self.has_exited => Event::Leftovers { has_work: self.rng.below(8) > 0 },
             50..54 if self.has_exited => {
                 self.is_gone = true;
                 Event::Gone
@@ -323,7 +428,7 @@ impl World {
 /// Runs one random history, in which time passes only as far as the supervision allows. Returns the
 /// last action, and whether the command was killed.
 fn run_random(seed: u64) -> (Action, bool) {
-    let mut supervision = start(seed.is_multiple_of(2));
+    let mut supervision = start_with_linger(seed.is_multiple_of(2), ms(seed % 3 * 4_000));
     let mut world = World {
         rng: Rng::new(seed),
         now: Duration::ZERO,
@@ -355,7 +460,8 @@ fn run_random(seed: u64) -> (Action, bool) {
                     assert!(is_killed && !is_kill_reported, "seed {seed}: untimely report");
                     is_kill_reported = true;
                 }
-                Forward(_) | ResetTerminated | ReportSurvivors | ReportStuck => {}
+                Forward(_) | ResetTerminated | ReportSurvivors | ReportStuck | ReportWait
+                | ReportTimeout | ReportLeftovers => {}
             }
         }
         assert!(!world.is_gone, "seed {seed}: not released");

@@ -2,6 +2,7 @@
 
 mod cloud;
 mod flock;
+mod leftovers;
 mod once;
 mod service;
 mod stopping;

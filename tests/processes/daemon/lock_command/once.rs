@@ -176,3 +176,38 @@ fn report_outlasts_a_restart_of_the_node() {
     assert_eq!(finish(once), (0, String::new(), String::new()));
     assert_eq!(machine.outcome("nightly"), ("finished".to_owned(), Some(0)));
 }
+
+#[test]
+fn job_that_carries_on_after_a_hangup_is_finished() {
+    let machine = Machine::new();
+    for (name, trap, outcome) in [
+        ("ignores", r#""""#, "finished"),
+        ("reloads", ":", "finished"),
+        ("saves", r#""exit 0""#, "interrupted"),
+    ] {
+        machine.remove(&["up"]);
+        let job = format!("trap {trap} HUP; trap \"sleep 1; exit 0\" USR1; {IDLE}");
+        let once = machine.hold(&format!("once --grace 500ms {name}"), &job);
+        // `once` forwards these in order.
+        once.signal(Signal::HUP);
+        once.signal(Signal::USR1);
+        assert_eq!(finish(once).0, 0, "{name}");
+        assert_eq!(machine.outcome(name), (outcome.to_owned(), Some(0)), "{name}");
+    }
+}
+
+#[test]
+fn shutdown_is_recognized_if_systemd_does_not_answer() {
+    let machine = Machine::new();
+    machine.write("systemctl", "#!/bin/sh\nexit 1\n");
+    for (name, nologin, outcome) in [
+        ("boot", "System is booting up.", "finished"),
+        ("shutdown", "System is going down.", "interrupted"),
+    ] {
+        let prepare = format!(
+            "chmod +x systemctl; PATH=$PWD:$PATH; mount -t tmpfs none /run && echo '{nologin}' >/run/nologin"
+        );
+        assert_eq!(machine.run(&format!("{prepare}; $P once {name} -- false")).0, 1);
+        assert_eq!(machine.outcome(name), (outcome.to_owned(), Some(1)));
+    }
+}
