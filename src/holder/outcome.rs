@@ -135,13 +135,16 @@ pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, 
     if response.repeated {
         let within = format_duration(within);
         note(&format!(
-            "warning: {message}. This machine requested the same run twice: if the job is due \
-             more often than every {within}, lower --within; to run it again now, use --force{caveat}"
+            "warning: {message}. This machine requested the same run twice. If two commands share \
+             this name, give each its own. If the job is due more often than every {within}, lower \
+             --within. To run it again now, use --force{caveat}"
         ));
     } else if io::stderr().is_terminal() {
         note(&format!("{message}; use --force to run it again{caveat}"));
     }
-    Ok(Exit::Success)
+
+    // Whatever follows `once` must be able to tell whether the job has succeeded.
+    Ok(Exit::Propagated(run.and_then(|run| run.exit_status).unwrap_or(0)))
 }
 
 pub(super) fn request_failure(config: &Config, error: RequestError) -> Failure {

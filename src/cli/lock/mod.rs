@@ -88,7 +88,7 @@ node, user, name and command line.
     command_help!(),
     "
 
-Exit status: the command's exit status on the machine that runs it, and 0 on the others once the run has finished. Otherwise:
+Exit status: the command's exit status, also on the machines that have left the run to another. Otherwise:
    64  invalid arguments, or the command is missing or not executable (checked before locking)
    69  the node did not respond within a minute (less with --wait)
    75  the lock was lost, --wait expired, a later invocation superseded this one, --no-retry prevented repeating an interrupted run, or this invocation is so late that the history no longer shows whether the job ran

@@ -71,6 +71,31 @@ until [ -e /tmp/finish ]; do sleep 0.1; done";
     assert_eq!([a, b].map(|machine| run_count(machine, "nightly")), [1, 1]);
 }
 
+#[test(part = "systemd")]
+fn failed_job_runs_once_and_is_reported_on_every_machine() {
+    needs(&["run-parts"]);
+    let pair = Pair::boot();
+    let [a, b] = &pair.machines;
+    let timer = elapsing_soon(&recipe("systemd timer", "sh"));
+    let daily = recipe("Anacron and run-parts", "sh").replace("nightly", "report");
+    for machine in [a, b] {
+        for job in ["nightly", "report"] {
+            machine.install(job, &format!("echo >>/tmp/{job}.runs; exit 3"));
+        }
+        machine.run(&format!("rm -f /etc/cron.daily/*\n{daily}\n{timer}"));
+    }
+
+    for machine in [a, b] {
+        machine.wait_until("systemctl is-failed nightly.service");
+        assert_eq!(machine.run("systemctl show -P ExecMainStatus nightly.service"), "3");
+        let (_, mail) = machine.try_run("run-parts --report /etc/cron.daily");
+        assert_eq!(mail, "run-parts: /etc/cron.daily/report exited with return code 3\n");
+    }
+    for job in ["nightly", "report"] {
+        assert_eq!(run_count(a, job) + run_count(b, job), 1, "{job}");
+    }
+}
+
 #[test(part = "recipes")]
 fn library_upgrade_does_not_restart_the_timer_job() {
     const UPGRADE: &str = "libc=$(realpath /lib/$(uname -m)-linux-gnu/libc.so.6)

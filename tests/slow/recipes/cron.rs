@@ -147,9 +147,8 @@ fn documented_pipeline_reports_a_failed_dump() {
     let crontab = backup_crontab();
     let crons = ALL.map(|node| Cron::start(&cluster, node, &crontab, "dump", "exit 3"));
 
-    let mut statuses = crons.each_ref().map(Cron::wait_status);
-    statuses.sort_unstable();
-    assert_eq!(statuses, [0, 0, 3]);
+    assert_eq!(crons.each_ref().map(Cron::wait_status), [3; 3]);
+    assert_eq!(crons.iter().filter(|cron| cron.has_run_program()).count(), 1);
     let jobs = run_checked(&mut cluster.cli(0, &["jobs"]));
     assert!(jobs.contains("failed (exit 3)"), "{jobs}");
 }

@@ -19,8 +19,9 @@ fn finished_job_is_skipped_unless_forced() {
     assert_eq!(machine.outcome("nightly"), ("finished".to_owned(), Some(3)));
 
     let (status, out, log) = machine.run(&format!("{once} -- echo ran"));
-    assert_eq!((status, out.as_str()), (0, ""));
+    assert_eq!((status, out.as_str()), (3, ""));
     assert!(log.contains("exit status 3") && log.contains("--within"), "{log}");
+    assert!(log.contains("two commands share this name"), "{log}");
     assert_eq!(
         machine.run(&format!("{once} --force -- echo ran")),
         (0, "ran\n".to_owned(), String::new())
