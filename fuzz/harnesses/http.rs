@@ -28,7 +28,10 @@ static SERVER: LazyLock<Handle> = LazyLock::new(start);
 
 fn start() -> Handle {
     let loaded = config::loopback().expect("the built-in configuration should be valid");
-    let config = Arc::new(loaded.config);
+    // The requests arrive over TCP, and must reach the handlers of admin commands too.
+    let mut config = loaded.config;
+    config.http.admin_group = Some("all".to_owned());
+    let config = Arc::new(config);
     let me = *config.voters.first().expect("the built-in configuration has voters");
     let address = "127.0.0.1:8770".parse().unwrap();
     let now = Instant::from_nanos(1_000_000_000);

@@ -1,11 +1,11 @@
 //! The options that select the node that a command talks to.
 
 use clap::Args;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use super::help::CONFIG_HELP;
-use crate::config::{self, Env};
+use crate::config::{self, Env, SEARCH_PATHS, token};
 use crate::exit::Failure;
 use crate::node_client::NodeUrl;
 use crate::node_client::target::Target;
@@ -77,12 +77,17 @@ impl TargetArgs {
     }
 }
 
-/// Returns how to type an admin command on this machine. With an admin group, as after `setup`, it
-/// takes `sudo`.
+/// Returns how to type an admin command on this machine. With an admin group, it takes `sudo`.
 pub(super) fn admin_command(command: &str) -> String {
-    static NEEDS_SUDO: LazyLock<bool> = LazyLock::new(|| {
-        let loaded = config::open_for(None, None, &Env::from_process());
-        loaded.is_ok_and(|loaded| loaded.config.http.admin_group.is_some())
-    });
+    static NEEDS_SUDO: LazyLock<bool> = LazyLock::new(needs_sudo);
     format!("`{}ringrift-p2p {command}`", if *NEEDS_SUDO { "sudo " } else { "" })
+}
+
+fn needs_sudo() -> bool {
+    let has_token = matches!(token::find_for_client(), Ok(Some(_)));
+    match config::open(None, &Env::from_process()) {
+        Ok(loaded) => loaded.config.http.effective_admin_group(has_token).is_some(),
+        // The installed file may be private. Without one, the node is probably the user's own.
+        Err(_) => Path::new(SEARCH_PATHS[1]).exists(),
+    }
 }

@@ -3,13 +3,16 @@
 use super::bind::Bind;
 use super::group::group;
 use super::raw::Value;
-use super::readers::Readers;
+use super::readers::{PRIVATE, Readers};
 use super::scalar::{escaped, strip_quotes};
 use super::section::Section;
 
-/// The `admin_group` of clusters that `setup` creates. It is distinct from the service's own group,
-/// which operators use for files with secrets.
+/// The default `admin_group`. It is distinct from the service's own group, which operators use for
+/// files with secrets.
 pub const ADMIN_GROUP: &str = "ringrift-admin";
+
+/// The `admin_group` that makes every local process an admin.
+pub(super) const ALL_USERS: &str = "all";
 
 group! {
     #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,19 +22,42 @@ group! {
         /// Address that the HTTP API listens on: `loopback`, `all`, `tailscale` or an IP address.
         bind: Option<Bind> = bind_or_keyword(), "the host's `bind`";
         /// [Clients that may read the API](../http.md#access), in addition to this machine and cluster
-        /// members: a list of IP addresses, networks and `private`, or `all`. `setup` sets it to
-        /// `[private]`.
-        readers: Option<Readers> = readers(), "anyone";
-        /// Restricts [admin commands](../http.md#admin-commands) to root, the node's own user and
-        /// members of this Unix group. `setup` sets it to `ringrift-admin`.
-        admin_group: Option<String> = group_name(), "any local user";
+        /// members: a list of IP addresses, networks and `private`, or `all`.
+        readers: Option<Readers> = readers(), "`private` addresses";
+        /// The Unix group that may send [admin commands](../http.md#admin-commands), besides root and
+        /// the node's own user. `all` admits every local process.
+        admin_group: Option<String> = group_name(), "`ringrift-admin`, or none with an admin token";
         /// Whether TCP connections from localhost count as local. Set it to `false` if a
         /// [proxy](../../SECURITY.md#proxies) on the machine relays remote clients.
         trust_localhost: Option<bool> = trust_localhost(), "trusted";
     }
 }
 
+// The defaults of `readers` and `admin_group` are applied on use. As parsed values they would
+// change the settings digest, and nodes of different releases would report drift.
 impl HttpConfig {
+    /// Returns the networks that may read the API.
+    #[must_use]
+    pub fn effective_readers(&self) -> &Readers {
+        self.readers.as_ref().unwrap_or(&PRIVATE)
+    }
+
+    /// Returns the group whose members are admins, along with root and the node's own user. With
+    /// `None`, no group is set apart: every local process is an admin, or, if the node has an admin
+    /// token, whoever sends it.
+    ///
+    /// The default does not apply beside a token. It would make an admin of the node's own user,
+    /// who runs the leader's program and is denied the token on purpose.
+    #[must_use]
+    pub fn effective_admin_group(&self, has_token: bool) -> Option<&str> {
+        match self.admin_group.as_deref() {
+            Some(group) if group.eq_ignore_ascii_case(ALL_USERS) => None,
+            Some(group) => Some(group),
+            None if has_token => None,
+            None => Some(ADMIN_GROUP),
+        }
+    }
+
     /// Parses the `http` section of one host.
     pub(super) fn from_host_section(mut section: Section<'_>) -> Self {
         for key in ["readers", "admin_group"] {
@@ -65,8 +91,8 @@ impl HttpConfig {
 impl Section<'_> {
     /// Takes an access setting if it is present but empty, and warns that it is read as `meaning`.
     ///
-    /// Elsewhere an empty value selects the default, but these defaults allow the most, and an
-    /// unset template variable must not lift a restriction.
+    /// Elsewhere an empty value selects the default, but an unset template variable must not loosen
+    /// a restriction.
     pub(super) fn take_empty(&mut self, name: &str, meaning: &str) -> bool {
         let Some(value) = self.peek(name) else { return false };
         let is_empty =
@@ -74,7 +100,7 @@ impl Section<'_> {
         if is_empty {
             self.take_entry(name);
             let problem = format!("the empty value is read as `{meaning}`");
-            self.warn(name, problem, "give it a value, or remove the key to lift the restriction");
+            self.warn(name, problem, "give it a value, or remove the key");
         }
         is_empty
     }

@@ -5,6 +5,7 @@ use core::time::Duration;
 
 use super::convert::parse;
 use super::error::ConfigErrors;
+use super::http::ALL_USERS;
 use super::{Address, Config, DEFAULT_PORT, Host, LoadedConfig};
 
 /// How the voters on one machine are addressed.
@@ -39,11 +40,13 @@ fn built_in(lease: &str) -> Result<LoadedConfig, ConfigErrors> {
 }
 
 /// Moves the voters of `config` to loopback addresses, in list order. Timings, priorities and GPUs
-/// are kept; other hosts, `bind` and `data_dir` are dropped.
+/// are kept; other hosts, `bind` and `data_dir` are dropped. Unless the file names an admin group,
+/// every local process is an admin, so that the buttons of the web page work.
 #[must_use]
 pub fn on_loopback(config: &Config, layout: Layout) -> Config {
     let mut loopback_config = config.clone();
     loopback_config.http.bind = None;
+    loopback_config.http.admin_group.get_or_insert_with(|| ALL_USERS.to_owned());
     loopback_config.data_dir = None;
     loopback_config.hosts.clear();
     loopback_config.retired.clear();

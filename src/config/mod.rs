@@ -107,7 +107,6 @@ pub(crate) use loopback::loopback_for_work;
 pub use loopback::{Layout, loopback, on_loopback};
 pub use membership::MembershipConfig;
 pub use params::{derived_params, node_params, static_ranks};
-pub use readers::Readers;
 pub use ringrift_client::DEFAULT_PORT;
 pub use ringrift_client::text;
 pub use ringrift_proto::tailscale::in_tailscale_range;

@@ -19,6 +19,9 @@ pub struct Readers {
     networks: Vec<IpNet>,
 }
 
+/// The default readers.
+pub(super) static PRIVATE: Readers = Readers { all: false, private: true, networks: Vec::new() };
+
 impl Readers {
     /// Returns whether read access is unrestricted.
     #[must_use]

@@ -157,6 +157,18 @@ mod tests {
         }
     }
 
+    /// The digests are those of 1.3.6, whose defaults for access were different.
+    #[test]
+    fn access_settings_count_as_written() {
+        const HTTP: usize = 4;
+        let http_digest = |text: &str| parse(text).unwrap().config.settings_digests()[HTTP];
+        assert_eq!(http_digest("voters: [a]"), digest(Value::Null));
+        assert_eq!(
+            http_digest("voters: [a]\nhttp: {readers: [private], admin_group: ringrift-admin}"),
+            digest(json!({ "readers": ["private"], "admin_group": "ringrift-admin" }))
+        );
+    }
+
     #[test]
     fn only_differences_in_behaviour_count() {
         let original = "voters: [a]\nhosts: {a: 10.0.0.1}\ngossip: {key_file: /k}\n";

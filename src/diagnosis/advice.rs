@@ -44,9 +44,10 @@ pub(crate) fn send_key_remedy(file: &str, peers: &str) -> String {
     format!("copy {file} from this node to {peers}, and run `ringrift-p2p reload-keys` there")
 }
 
-/// Returns how to run an admin command. With an admin group, as after `setup`, it takes `sudo`.
+/// Returns how to run an admin command. With an admin group, it takes `sudo`.
 pub(super) fn admin_command(context: &Snapshot<'_>, command: &str) -> String {
-    let sudo = if context.info.config.http.admin_group.is_some() { "sudo " } else { "" };
+    let group = context.info.config.http.effective_admin_group(context.info.token.is_some());
+    let sudo = if group.is_some() { "sudo " } else { "" };
     format!("`{sudo}ringrift-p2p {command}`")
 }
 
@@ -217,13 +218,16 @@ mod tests {
         let (status, info) = (fixtures::leader(), info());
         let context = context_at(&status, &info, NOW);
         let other = id("hetzner-cpu1");
-        assert_eq!(command(&context, status.node, "resume"), "`ringrift-p2p resume`");
-        assert_eq!(command(&context, other, "resume"), "On hetzner-cpu1: `ringrift-p2p resume`");
+        assert_eq!(command(&context, status.node, "resume"), "`sudo ringrift-p2p resume`");
+        assert_eq!(
+            command(&context, other, "resume"),
+            "On hetzner-cpu1: `sudo ringrift-p2p resume`"
+        );
         let keys = vec!["0badcafe".to_owned()];
         let public = ringrift_client::api::GossipKeys { keys, ..Default::default() };
         info.keys.store(Arc::new(crate::state::ActiveKeys { public, ..Default::default() }));
         let advice = command(&context, other, "resume");
-        assert_eq!(advice, "`ringrift-p2p resume --node hetzner-cpu1`");
+        assert_eq!(advice, "`sudo ringrift-p2p resume --node hetzner-cpu1`");
     }
 
     #[test]

@@ -7,9 +7,8 @@ use ringrift_wire::{NodeId, VoterSet};
 use crate::config::local_addrs::machine_has;
 use crate::config::member_options::MemberOptions;
 use crate::config::name_owner::NameOwner;
-use crate::config::{self, Bind, Config, Env, Host, in_tailscale_range, is_private, token};
+use crate::config::{self, Bind, Config, Env, Host, in_tailscale_range, token};
 use crate::driver::key_reload::read_keyring;
-use crate::net::ports;
 use crate::store;
 use crate::system::accounts::LocalAccounts;
 
@@ -101,33 +100,9 @@ pub fn stored_voters(config: &Config, me: NodeId, env: &Env) -> Option<VoterSet>
 /// Returns warnings about who can reach the HTTP API of the node `me`, if it runs on this machine.
 pub fn access_warnings(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<String> {
     let mut warnings = token::warnings(env);
-    let Some(me) = me else { return warnings };
-
-    let host = config.hosts.get(&me);
+    let host = me.and_then(|me| config.hosts.get(&me));
     warnings.extend(host.and_then(unreachable_api));
-    if let Some(ip) = public_api_address(config, host)
-        && config.http.readers.is_none()
-    {
-        warnings.push(format!(
-            "anyone who can reach the public address {ip} can read this node's HTTP API: set \
-             `http.readers` to `private`, or to `all` if that is intended"
-        ));
-    }
     warnings
-}
-
-/// Returns the public address at which the HTTP API of `host` can be reached, if there is one.
-fn public_api_address(config: &Config, host: Option<&Host>) -> Option<IpAddr> {
-    match host.map_or(config.http.bind, |host| host.http_bind) {
-        Some(Bind::Tailscale) => None,
-        Some(Bind::Ip(ip)) if !ip.is_unspecified() => ports::public_address(Some(ip)),
-        _ => match host.and_then(|host| host.address.ip()) {
-            Some(ip) if ip.is_loopback() => None,
-            // Behind one-to-one NAT, the public address is on no interface.
-            Some(ip) if !is_private(ip) => Some(ip),
-            _ => ports::public_address(None),
-        },
-    }
 }
 
 /// Explains why other nodes cannot connect to `host`, if it binds HTTP to loopback.
@@ -139,8 +114,8 @@ pub fn unreachable_api(host: &Host) -> Option<String> {
 
     Some(
         "`http.bind` is loopback, so other nodes cannot connect to this one: `forward`, joining, \
-         forwarded commands and lock listings fail. To keep the API private, remove it and set \
-         `http.readers` instead"
+         forwarded commands and lock listings fail. Remove it, and leave it to \
+         `http.readers` to keep the API private"
             .to_owned(),
     )
 }
@@ -155,15 +130,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warns_about_public_or_unreachable_api() {
+    fn warns_about_unreachable_api() {
         let warnings = |address: &str, http: &str| {
             let text = format!("voters: [a]\nhosts: {{a: {address}}}\nhttp: {{{http}}}\n");
             let config = config::parse(&text).unwrap().config;
             access_warnings(&config, "a".parse().ok(), &Env::default()).concat()
         };
-        assert!(warnings("203.0.113.1", "").contains("public address 203.0.113.1"));
         assert!(warnings("203.0.113.1", "bind: loopback").contains("other nodes cannot connect"));
-        for http in ["readers: all", "readers: private", "bind: 10.0.0.1"] {
+        for http in ["", "bind: 10.0.0.1"] {
             assert_eq!(warnings("203.0.113.1", http), "", "{http}");
         }
         assert_eq!(warnings("127.0.0.1", "bind: loopback"), "");

@@ -141,6 +141,7 @@ fn on_loopback_assigns_addresses_and_keeps_timings() {
         assert_eq!(host(&loopback, name).port, 8770);
     }
     assert_eq!(loopback.election, shipped_config.election);
+    assert_eq!(loopback.http.effective_admin_group(false), None, "the page needs its buttons");
     assert_eq!(election_order(&loopback), PRIORITY_ORDER);
     let loopback = config::on_loopback(&shipped_config, Layout::Ports);
     for (port, name) in (8770..).zip(VOTER_LIST) {

@@ -228,6 +228,11 @@ impl Cluster {
         self.config.append(&write_key_file(self.dir.path(), KEY));
     }
 
+    /// Restores the default rule for admins, so that admin commands need the Unix socket.
+    pub fn restrict_admins(&self) {
+        self.config.remove_key("http.admin_group");
+    }
+
     pub fn start_all(&mut self) {
         (0..self.len()).for_each(|node| self.start(node));
     }
@@ -502,6 +507,8 @@ fn yaml(timing: Timing, hosts: &[Host], dir: &Path) -> String {
     add(format!("  election_timeout: {}ms", lease_ms.clamp(500, 30_000)));
     // Keep preemption out of even the slowest test.
     add(String::from("  preempt_delay: 3600"));
+    // Tests send admin commands over TCP. See `Cluster::restrict_admins`.
+    add(String::from("http.admin_group: all"));
     add(String::from("hosts:"));
     for &node in &nodes_by_address {
         add(format!("  {}:\n    tailscale_ip: {}", NAMES[node], hosts[node].address));

@@ -458,6 +458,8 @@ fn yaml(timing: Option<Timing>, hosts: &[Host]) -> String {
         add(String::from("  preempt_delay: 3600"));
         add(format!("membership:\n  probe_interval: {probe_ms}ms"));
     }
+    // Benchmarks send admin commands over TCP.
+    add(String::from("http.admin_group: all"));
     add(String::from("hosts:"));
     for Host { name, address, .. } in hosts {
         add(format!("  {name}:\n    address: {address}"));

@@ -1,11 +1,11 @@
 //! Access control: every route declares an [`Access`] level, and [`Caller::granted`] decides which
 //! level a request has.
 //!
-//! | caller | no admin group or token | `http.admin_group` | admin token | both |
+//! | caller | default | `admin_group: all` | admin token | token and a named group |
 //! |---|---|---|---|---|
 //! | sends the admin token | | | admin | admin |
 //! | root, the node's user or the group, on the Unix socket | admin | admin | read | admin |
-//! | any other process on this machine | admin | local | read | read |
+//! | any other process on this machine | local | admin | read | read |
 //! | a member, `http.readers`, or sends the read token | read | read | read | read |
 //! | anyone else | public | public | public | public |
 //!
@@ -13,7 +13,7 @@
 //! access. The same applies to TCP from localhost with `http.trust_localhost: false`, or while
 //! Tailscale runs in userspace mode, which makes remote connections appear to be local.
 //!
-//! An admin token that is configured but empty gives the levels of the column "both".
+//! An admin token that is configured but empty gives the levels of the last column.
 //!
 //! `peer` identifies the other end of a connection, and `logins` names the user of a job.
 //! `guard` rejects requests that a foreign web page has caused.
@@ -33,7 +33,6 @@ use ringrift_proto::node::status::Health;
 use super::response::HttpResponse;
 use super::server::client::Client;
 use super::shared::Shared;
-use crate::config::Readers;
 use crate::config::token::{NO_EXPLANATION, READ_VARIABLE, Token, VARIABLE};
 use crate::state::NodeInfo;
 use guard::is_proxied;
@@ -102,7 +101,7 @@ impl Caller {
             ..Self::new(client.peer, headers, info)
         };
 
-        let group = info.config.http.admin_group.as_deref();
+        let group = caller.admin_group(info);
         if let Peer::Unix(user) = client.peer
             && (group.is_some() || caller.has_empty_token)
             && !caller.is_proxied
@@ -127,17 +126,18 @@ impl Caller {
             return self.local_level(info);
         }
 
-        match &info.config.http.readers {
-            Some(readers) if !self.is_reader(readers, info, status) => Access::Public,
-            _ => Access::Read,
-        }
+        if self.is_reader(info, status) { Access::Read } else { Access::Public }
+    }
+
+    fn admin_group<'a>(&self, info: &'a NodeInfo) -> Option<&'a str> {
+        info.config.http.effective_admin_group(info.token.is_some() || self.has_empty_token)
     }
 
     /// Returns the level of a process on this machine that is not known to be an admin's.
     fn local_level(&self, info: &NodeInfo) -> Access {
         if info.token.is_some() || self.has_empty_token {
             Access::Read
-        } else if info.config.http.admin_group.is_some() {
+        } else if self.admin_group(info).is_some() {
             Access::Local
         } else {
             Access::Admin
@@ -145,7 +145,8 @@ impl Caller {
     }
 
     /// Returns whether a caller that may be on another machine is allowed to read.
-    fn is_reader(&self, readers: &Readers, info: &NodeInfo, status: &Status) -> bool {
+    fn is_reader(&self, info: &NodeInfo, status: &Status) -> bool {
+        let readers = info.config.http.effective_readers();
         if readers.is_all() {
             return true;
         }
@@ -194,7 +195,7 @@ impl Caller {
 
         if required == Access::Admin
             && self.is_local()
-            && let Some(group) = &info.config.http.admin_group
+            && let Some(group) = self.admin_group(info)
         {
             return self.admin_refusal(group);
         }
@@ -344,16 +345,19 @@ mod tests {
 
     fn unix_caller(privilege: Privilege, headers: &[(&str, &str)], info: &NodeInfo) -> Caller {
         let peer = Peer::Unix(LocalUser { uid: 7, gid: 7 });
-        let privilege = info.config.http.admin_group.as_ref().map(|_| privilege);
+        let group = info.config.http.effective_admin_group(info.token.is_some());
+        let privilege = group.map(|_| privilege);
         Caller { privilege, ..Caller::new(peer, &post("/", headers).headers, info) }
     }
 
     #[test]
     fn local_levels_follow_the_group_and_the_token() {
         for (http, token, expected) in [
-            ("", None, [Admin, Admin, Admin, Read]),
+            ("", None, [Admin, Local, Local, Read]),
+            ("admin_group: all", None, [Admin, Admin, Admin, Read]),
             ("admin_group: g", None, [Admin, Local, Local, Read]),
             ("", Some("t"), [Read; 4]),
+            ("admin_group: All", Some("t"), [Read; 4]),
             ("admin_group: g", Some("t"), [Admin, Read, Read, Read]),
         ] {
             let info = &node_info(http, token);
@@ -373,12 +377,24 @@ mod tests {
 
     #[test]
     fn only_loopback_is_local() {
-        let info = &node_info("", None);
+        let info = &node_info("admin_group: all, readers: all", None);
         for peer in ["127.9.9.9:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
             assert_eq!(tcp_caller(peer, &[], info).granted(info, &leader()), Admin, "{peer}");
         }
         for peer in ["100.64.0.2:1", "[fd00::1]:1", "[::ffff:100.64.0.2]:1", "[::127.0.0.1]:1"] {
             assert_eq!(tcp_caller(peer, &[], info).granted(info, &leader()), Read, "{peer}");
+        }
+    }
+
+    #[test]
+    fn only_private_addresses_and_members_read_by_default() {
+        let peers = ["10.9.9.9:1", "[fd00::1]:1", "198.51.100.1:1", OUTSIDER, "[2001:db8::9]:1"];
+        for (http, expected) in
+            [("", [Read, Read, Read, Public, Public]), ("readers: all", [Read; 5])]
+        {
+            let info = &node_info(http, None);
+            let levels = peers.map(|peer| tcp_caller(peer, &[], info).granted(info, &leader()));
+            assert_eq!(levels, expected, "{http}");
         }
     }
 

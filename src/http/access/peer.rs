@@ -26,7 +26,7 @@ pub(in crate::http) struct LocalUser {
     pub(in crate::http) gid: u32,
 }
 
-/// A local user's privilege with respect to `http.admin_group`.
+/// A local user's privilege with respect to the admin group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::http) enum Privilege {
     /// Root, the node's own user, or a member of the group.

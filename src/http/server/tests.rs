@@ -53,7 +53,10 @@ struct TestServer {
 }
 
 fn start(limits: Limits) -> TestServer {
-    let info = Arc::new(info());
+    // The tests send admin commands over TCP.
+    let mut config = fixtures::config();
+    config.http.admin_group = Some("all".to_owned());
+    let info = Arc::new(NodeInfo { config: Arc::new(config), ..info() });
     let metrics = Arc::new(Metrics::new(info.node, &info.config, None));
     let status = Arc::new(ArcSwap::from_pointee(fixtures::leader()));
     let (sender, commands) = mpsc::channel(1);

@@ -101,7 +101,9 @@ impl SingleNode {
         let config = self.config_path();
         let timing = "election: {heartbeat_interval: 100ms, lease: 1s}";
         let entry = &self.hosts_entry;
-        fs::write(&config, format!("voters: [a]\n{timing}\nhosts:\n  a: {{{entry}}}\n")).unwrap();
+        let text =
+            format!("voters: [a]\n{timing}\nhttp.admin_group: all\nhosts:\n  a: {{{entry}}}\n");
+        fs::write(&config, text).unwrap();
         let node = Node::default().config(config).data_dir(self.dir.path().join("data"));
         let mut command = node.promise_in_data_dir().command(program(&self.net));
         command.args(extra_args);

@@ -1,4 +1,4 @@
-//! Access control for each route of a node with the restrictions that `setup` configures.
+//! Access control for each route of a node with its default restrictions, and with others.
 
 use ringrift_p2p::internals::http::routes;
 use rustix::process::{Gid, Uid};
@@ -84,6 +84,7 @@ impl Node {
         let host = Host { net, address: NODE_IP, http: (Ipv4Addr::LOCALHOST, PORT).into() };
         let mut cluster = Cluster::new(Timing::STEADY, vec![host]);
         cluster.encrypt();
+        cluster.restrict_admins();
         let hook = format!("hooks: {{on_leader_change: ['false', {PASSWORD}]}}");
         cluster.config.append(&format!("{hook}\n{settings}\n"));
         let mut command = program(cluster.net(0));
@@ -93,6 +94,10 @@ impl Node {
         cluster.start_with(0, command);
         cluster.wait_agreed(&[0]);
         Self(cluster)
+    }
+
+    fn with_defaults() -> Self {
+        Self::start("", "sleep 1000")
     }
 
     /// Starts a node that accepts reads only from private addresses, and admin commands only from
@@ -206,7 +211,7 @@ fn fake_program(name: &str, script: &str) -> (TempDir, String) {
 
 #[test]
 fn outsider_gets_only_probe_status_codes() {
-    let node = Node::restricted();
+    let node = Node::with_defaults();
     wait_for("a lock", || {
         (node.send(LOCALHOST, "POST /locks/x", "", r#"{"ttl_seconds":600}"#).status == 200)
             .then_some(())
@@ -256,7 +261,7 @@ fn outsider_gets_only_probe_status_codes() {
 
 #[test]
 fn readers_cannot_send_commands() {
-    let node = Node::restricted();
+    let node = Node::with_defaults();
     node.assert_reader(Caller::Tcp(PRIVATE_IP), "", |_| false);
     node.assert_reader(Caller::Tcp(NODE_IP), "", |_| false);
     let token = format!("Authorization: Bearer {READ_TOKEN}\r\n");
@@ -290,6 +295,40 @@ fn unprivileged_user_can_only_lock_and_trigger() {
     }
 }
 
+#[test]
+fn only_root_and_the_group_are_admins_by_default() {
+    needs_root();
+    let script = r#"[ "$*" = "group ringrift-admin" ] && echo ringrift-admin:*:7001:"#;
+    let (_dir, path) = fake_program("getent", script);
+    let node = Node::start_with_env("", "sleep 1000", &[("PATH", &path)]);
+    for caller in [USER, LOCALHOST] {
+        node.assert_reader(caller, "", |path| LOCAL_USER_ROUTES.contains(&path));
+    }
+    node.assert_reader(ROOT, "", |_| true);
+
+    // On a machine where the service is installed, the group is in /etc/group.
+    let group = nix::unistd::Group::from_name("ringrift-admin").expect("look up the group");
+    let group = group.map_or(7_001, |group| group.gid.as_raw());
+    node.assert_reader(Caller::DirectoryUser { group }, "", |_| true);
+}
+
+#[test]
+fn all_lifts_the_restrictions() {
+    needs_root();
+    let node = Node::start("http: {readers: all, admin_group: all}", "sleep 1000");
+    node.assert_reader(Caller::Tcp(PUBLIC_IP), "", |_| false);
+    for caller in [USER, LOCALHOST] {
+        node.assert_reader(caller, "", |_| true);
+    }
+}
+
+#[test]
+fn default_group_grants_nothing_beside_a_token() {
+    let token = ("RINGRIFT_CLUSTER_AUTH_TOKEN", "an-admin-token-for-this-test");
+    let node = Node::start_with_env("", "sleep 1000", &[token]);
+    node.assert_reader(ROOT, "", |_| false);
+}
+
 /// Neither the user nor the group is in a file that the node can read.
 #[test]
 fn directory_user_is_admin_by_the_groups_of_the_process() {
@@ -321,7 +360,7 @@ fn empty_admin_token_does_not_lift_restrictions() {
     ] {
         let node = Node::start_with_env("", "sleep 1000", &[variable]);
         let header = format!("X-RingRift-Auth: {}\r\n", variable.1);
-        for caller in [USER, LOCALHOST, Caller::Tcp(PUBLIC_IP)] {
+        for caller in [USER, LOCALHOST, Caller::Tcp(PRIVATE_IP)] {
             node.assert_reader(caller, &header, |_| false);
         }
         assert!(node.send(USER, "POST /locks/x", "", "").body.contains("token is empty"));
@@ -342,7 +381,7 @@ fn untrusted_localhost_is_an_outsider() {
 #[test]
 fn userspace_tailscale_is_detected_when_it_starts() {
     let (dir, path) = fake_program("tailscale", "cat status.json");
-    let node = Node::start_with_env("", "sleep 1000", &[("PATH", &path)]);
+    let node = Node::start_with_env("http.admin_group: all", "sleep 1000", &[("PATH", &path)]);
     let resume = || node.send(LOCALHOST, "POST /election/resume", "", "").status;
     assert_eq!(resume(), 200);
     let status = include_str!("../../../src/net/tailscale/testdata/userspace.json");
@@ -394,12 +433,11 @@ fn command_arguments_stay_local_by_default() {
     let node = Node::start("", "exit 3");
     let status = |caller| node.send(caller, "GET /status", "", "").body;
     wait_for("the crash loop to be reported", || status(LOCALHOST).contains("`sh` ").then_some(()));
-    for caller in [Caller::Tcp(PUBLIC_IP), LOCALHOST] {
+    for caller in [Caller::Tcp(PRIVATE_IP), LOCALHOST] {
         for (method, path, response) in node.request_every_route(caller, "") {
             assert!(!response.body.contains(PASSWORD), "{method} {path}: {}", response.body);
         }
     }
-    assert!(status(Caller::Tcp(PUBLIC_IP)).contains("can read this node's HTTP API"));
     let run = |args: &[&str]| {
         let output = node.0.cli(0, args).output().expect("run the binary");
         String::from_utf8_lossy(&output.stdout).into_owned()

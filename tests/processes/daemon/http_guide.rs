@@ -142,6 +142,7 @@ hosts:
 data_dir: {}
 gossip: {{key_file: {}}}
 election: {{lease: 10s, heartbeat_interval: 250ms, failback: false}}
+http: {{admin_group: all}}
 ",
         dir.join("data").display(),
         key_file.display(),

@@ -150,7 +150,7 @@ fn nginx_sends_requests_to_the_leader_only() {
     needs(&["nginx"]);
     let mut cluster = five_voters();
     // With the proxy header that this nginx adds to every request, it is not a reader.
-    super::outsiders::restrict(&cluster);
+    cluster.restrict_admins();
     cluster.start_all();
     cluster.wait_agreed(&ALL);
     let dir = cluster.dir.path().join("nginx");

@@ -14,12 +14,6 @@ use support::{NAMES, wait_for};
 
 const READ_TOKEN: &str = "a-read-token-for-this-test";
 
-/// Adds the `http` section that `setup` writes.
-pub(super) fn restrict(cluster: &Cluster) {
-    let http = "http: {readers: [private], admin_group: ringrift-admin}\n";
-    cluster.config.append(http);
-}
-
 /// Creates voters on the first hosts, at 198.51.100.N. Every host connects from another address,
 /// 198.51.100.10N, because that was assigned first.
 fn public_cluster(network: &Network, voters: usize) -> Cluster {
@@ -32,7 +26,7 @@ fn public_cluster(network: &Network, voters: usize) -> Cluster {
     let mut hosts: Vec<Host> = network.hosts().iter().zip(1..).map(host).collect();
     hosts.truncate(voters);
     let cluster = Cluster::new(Timing::STEADY, hosts);
-    restrict(&cluster);
+    cluster.restrict_admins();
     cluster
 }
 

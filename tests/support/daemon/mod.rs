@@ -4,5 +4,6 @@ pub mod coordinator;
 pub mod lock_api;
 pub mod lock_command;
 pub mod locks;
+pub mod unix_socket;
 pub mod voters;
 pub mod work_status;

@@ -4,34 +4,14 @@ use ringrift_proto::locks::MAX_LOCKS;
 use rustix::process::{Resource, Rlimit, Signal, Uid, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use std::net::Shutdown;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::os::unix::net::{UnixListener, UnixStream};
 
-use support::cluster::{Cluster, PORT, on_loopback};
+use support::cluster::{Cluster, on_loopback};
 use support::daemon::lock_api::{Connection, TIMING, get, has_problem, start_cluster, tcp_client};
 use support::daemon::lock_command::is_stopped;
+use support::daemon::unix_socket::{address, connect, unix_client};
 use support::harness::{needs_root, skip_for_lack_of};
 use support::{WAIT_TIMEOUT, wait_for};
-
-pub(super) fn address(cluster: &Cluster, node: usize) -> SocketAddr {
-    let name = match cluster.address(node).octets() {
-        [127, 0, 0, 1] => format!("ringrift-p2p/{PORT}"),
-        _ => format!("ringrift-p2p/{}", cluster.http(node)),
-    };
-    SocketAddr::from_abstract_name(name).expect("the socket name should fit")
-}
-
-/// Connects from within the node's network namespace.
-pub(super) fn connect(address: &SocketAddr) -> Connection<UnixStream> {
-    let stream = UnixStream::connect_addr(address).expect("connect to the Unix socket");
-    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("set the timeout");
-    Connection::new(stream)
-}
-
-pub(super) fn unix_client(cluster: &Cluster, node: usize) -> Connection<UnixStream> {
-    let address = address(cluster, node);
-    cluster.net(node).within(|| connect(&address))
-}
 
 /// Connects as another user.
 pub(super) fn client_of_user(cluster: &Cluster, node: usize, uid: u32) -> Connection<UnixStream> {

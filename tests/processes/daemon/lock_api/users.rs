@@ -165,7 +165,7 @@ fn retired_job_is_forgotten_with_its_metrics() {
 fn only_admins_forget_jobs_and_break_locks() {
     needs_root();
     let mut cluster = on_loopback(3, TIMING);
-    cluster.config.append("http: {admin_group: no-such-group}\n");
+    cluster.restrict_admins();
     cluster.start_all();
     let [node, ..] = wait_for_roles(&cluster);
     for (path, body, admin_status) in [

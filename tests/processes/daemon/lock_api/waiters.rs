@@ -5,9 +5,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use std::fs;
 
-use super::unix_socket::{address, connect, unix_client};
 use support::cluster::Cluster;
 use support::daemon::lock_api::{start_single_node, wait_for_waiters};
+use support::daemon::unix_socket::{address, connect, unix_client};
 use support::harness::skip_for_lack_of;
 
 const FEW: u32 = 400;

@@ -8,6 +8,7 @@ use super::replace;
 use crate::upgrade::{ALL, LONG_LEASE};
 use support::clients::{self, write};
 use support::cluster::{Cluster, on_loopback};
+use support::daemon::unix_socket::unix_client;
 use support::releases::{current_binary, previous_binary};
 use support::{NAMES, wait_for};
 
@@ -24,7 +25,9 @@ fn assert_all_reach(cluster: &Cluster, leader: usize) {
         });
         wait_for(&format!("a command from {} to {}", NAMES[node], NAMES[leader]), || {
             let path = format!("/election/resume?node={}", NAMES[leader]);
-            cluster.request(node, "POST", &path).filter(|response| response.status == 200)
+            let mut client = unix_client(cluster, node);
+            client.send("POST", &path, "", "");
+            (client.receive().0 == 200).then_some(())
         });
     }
 }
@@ -34,6 +37,7 @@ fn forward_and_commands_work_beside_the_previous_release() {
     let (old_binary, new_binary) = (previous_binary(), current_binary());
     let mut cluster = on_loopback(5, LONG_LEASE);
     cluster.encrypt();
+    cluster.restrict_admins();
     cluster.config.append("forward: {16379: 6379}\n");
     let store = Arc::default();
     for node in ALL {
