@@ -42,6 +42,7 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
     let unlisted = hosts::unlisted_voters(top.peek("hosts"), &voters);
     let (hosts, retired) = hosts::hosts(top.group("hosts"), &voters, election.voter_count, &http);
     let gossip = GossipConfig::from_section(top.group("gossip"));
+    let allow_public_plaintext = top.boolean("allow_public_plaintext").unwrap_or(false);
     let membership =
         MembershipConfig::from_section(top.group("membership"), &election, &gossip, hosts.len());
 
@@ -92,6 +93,7 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
         explicit_keys,
         membership,
         gossip,
+        allow_public_plaintext,
         http,
         hosts,
         retired,

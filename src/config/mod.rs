@@ -12,6 +12,7 @@
 //! | `convert.rs`, `hosts.rs`, `cross_checks.rs` | the top level, the `hosts` section, and constraints between hosts |
 //! | `address.rs`, `bind.rs`, `forward.rs`, `health_url.rs`, `lease_memory.rs`, `virtual_ip.rs`, `readers.rs` | individual values |
 //! | `address_lists.rs` | what follows from the hosts whose `address` is a list |
+//! | `exposure.rs` | whether voters gossip on public addresses without a key |
 //! | `dotted_keys.rs` | dotted keys such as `election.lease` |
 //! | `error.rs`, `diagnostics.rs` | errors and warnings with their positions |
 //! | `file.rs`, `watch.rs` | locating the file and the data directory, and detecting changes |
@@ -41,6 +42,7 @@ mod diagnostics;
 mod dotted_keys;
 mod election;
 pub(crate) mod error;
+mod exposure;
 mod file;
 mod forward;
 pub mod generate;
@@ -149,6 +151,8 @@ pub struct Config {
     pub explicit_keys: ExplicitKeys,
     pub membership: MembershipConfig,
     pub gossip: GossipConfig,
+    /// Whether voters may have public addresses although there is no gossip key.
+    pub allow_public_plaintext: bool,
     /// Defaults for each host's HTTP server.
     pub http: HttpConfig,
     /// All configured hosts and voters. A voter without a `hosts` entry uses its name as its

@@ -32,6 +32,7 @@ const CUSTOM_KEYS: [(&str, &[&str]); 4] = [
             "p2p_voters",
             "standbys",
             "voters_replace_after",
+            "allow_public_plaintext",
             "hosts",
             "data_dir",
             "forward",

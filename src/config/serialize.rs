@@ -29,6 +29,7 @@ impl Config {
             ("election", non_empty(self.election.keys())),
             ("membership", non_empty(self.membership.keys())),
             ("gossip", self.gossip.key_file.as_ref().map(|_| self.gossip.keys().into())),
+            ("allow_public_plaintext", self.allow_public_plaintext.then_some(true.into())),
             ("http", non_empty(self.http.keys())),
             ("data_dir", self.data_dir.to_value()),
             ("hooks", self.hooks.to_value(&self.election)),
