@@ -46,8 +46,8 @@ pub struct Env {
     pub labels: Option<String>,
     /// Whether `RINGRIFT_P2P_VOTERS` is set.
     pub has_voters_variable: bool,
-    /// Whether `RINGRIFT_PLANNED_SHUTDOWN` is 1.
-    pub planned_shutdown: bool,
+    /// Whether `RINGRIFT_PLANNED_SHUTDOWN` is 1, if it is set.
+    pub planned_shutdown: Option<bool>,
     /// Whether `RINGRIFT_RUN_IN_HOME` is 1.
     pub runs_in_home: bool,
     /// Whether the user is root.
@@ -88,8 +88,8 @@ impl Env {
             host_name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             labels: text_value(variable("RINGRIFT_LABELS")),
             has_voters_variable: variable("RINGRIFT_P2P_VOTERS").is_some(),
-            planned_shutdown: variable("RINGRIFT_PLANNED_SHUTDOWN")
-                .is_some_and(|value| value == "1"),
+            planned_shutdown: text_value(variable("RINGRIFT_PLANNED_SHUTDOWN"))
+                .map(|value| value == "1"),
             runs_in_home: variable("RINGRIFT_RUN_IN_HOME").is_some_and(|value| value == "1"),
             is_root: rustix::process::geteuid().is_root(),
             search_path: variable("PATH"),

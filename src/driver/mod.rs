@@ -10,6 +10,7 @@
 //! | `history.rs` | keeps this node's history in a file |
 //! | `key_reload.rs` | loads the gossip keys at startup and on request |
 //! | `network_watch.rs` | reports changes of this machine's addresses and routes |
+//! | `predecessor.rs` | waits at startup for a previous process that is still stopping |
 //! | `receive.rs` | reads incoming datagrams, those from voters first |
 //! | `shadow.rs` | compares a node of `run --shadow` with the Python orchestrator |
 //! | `summary/` | compiles or fetches the state of the work in the whole cluster |
@@ -28,6 +29,7 @@ pub mod engine;
 mod history;
 pub mod key_reload;
 mod network_watch;
+mod predecessor;
 pub mod receive;
 mod shadow;
 pub mod start;
@@ -54,6 +56,7 @@ use crate::system::systemd;
 use crate::work::RunnerReport;
 use crate::{store, work::supervisor};
 use engine::{Engine, Protocol};
+use predecessor::StopAnnouncement;
 use receive::Receiver;
 
 /// Maximum number of completed writes handled per turn.
@@ -117,6 +120,7 @@ pub struct Sources {
     pub runner: Option<mpsc::UnboundedReceiver<RunnerReport>>,
     /// The service manager, whose watchdog the loop feeds.
     pub service_manager: systemd::ServiceManager,
+    pub stop_announcement: StopAnnouncement,
 }
 
 /// The reason why the loop woke up.
@@ -187,15 +191,13 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
             Wakeup::NetworkChanged(change) => engine.on_network_change(change),
             Wakeup::Stop => {
                 info!("stopping");
-                sources.service_manager.stopping(engine.stop_timeout());
-                engine.stop();
+                begin_stop(&mut engine, &mut sources);
             }
             Wakeup::KeysReloaded((keyring, plaintext)) => engine.replace_keys(keyring, plaintext),
             Wakeup::SupervisorGone => {
                 warn!("supervisor died; stopping");
                 sources.supervisor = None;
-                sources.service_manager.stopping(engine.stop_timeout());
-                engine.stop();
+                begin_stop(&mut engine, &mut sources);
             }
             Wakeup::Runner(report) => engine.on_runner_report(report),
             Wakeup::Failed(error) => return Err(error),
@@ -210,6 +212,15 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
             tokio::task::yield_now().await;
         }
     }
+}
+
+fn begin_stop<M: Protocol, C: Clock>(
+    engine: &mut Engine<M, PeerTransport, C>,
+    sources: &mut Sources,
+) {
+    sources.service_manager.stopping(engine.stop_timeout());
+    sources.stop_announcement.publish();
+    engine.stop();
 }
 
 /// Handles one turn's share of each queue, without waiting.

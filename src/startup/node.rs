@@ -115,6 +115,8 @@ pub fn run(
     let token = token::find(env)?;
     launcher.before_start(&config, me, &data_dir)?;
     let supervisor = SupervisorLink::from_stdin().map_err(driver::Error::Descriptor)?;
+    // A program may need time to save its state, whereas scripts expect `run` to exit within a second.
+    let planned_shutdown = env.planned_shutdown.unwrap_or(options.command.is_some());
     let start_options = StartOptions {
         config,
         me,
@@ -130,7 +132,7 @@ pub fn run(
         warnings,
         log: Some(log.queue()),
         command: options.command,
-        planned_shutdown: env.planned_shutdown,
+        planned_shutdown,
         supervisor,
         shadow,
         proxy,

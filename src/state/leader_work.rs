@@ -102,7 +102,7 @@ pub struct WorkOutage {
 
 /// Returns how long healthy work may take to move to another voter.
 pub(crate) fn allowance(config: &Config, lease: Duration) -> Duration {
-    let mut allowance = lease + config.planned_grace().max(config.hooks.grace);
+    let mut allowance = lease + config.planned_stop_time();
     if config.hooks.on_gain.is_some() {
         allowance += config.hooks.deadline;
     }

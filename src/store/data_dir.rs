@@ -59,6 +59,12 @@ pub(super) fn lock(data_dir: &Path) -> Result<(File, bool), StoreError> {
     Ok((file, pid_len == 0))
 }
 
+/// Returns whether a process has the store open.
+pub fn is_locked(data_dir: &Path) -> bool {
+    let lock = file::open(&data_dir.join("lock"), File::options().read(true));
+    lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
 /// Records a clean exit. If this fails, the next start merely counts as following a crash.
 pub fn mark_clean(data_dir: &Path) {
     if let Ok(lock) = file::open(&data_dir.join("lock"), File::options().write(true)) {

@@ -61,7 +61,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-pub use data_dir::mark_clean;
+pub use data_dir::{is_locked, mark_clean};
 use data_dir::{lock, make_private_dir};
 pub use error::StoreError;
 use error::io_error;

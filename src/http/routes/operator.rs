@@ -147,8 +147,7 @@ fn refused_until_handover(refusal: RefusalResponse, context: &RequestContext<'_>
 
 /// Returns how long a leader may take to stop its work, or its lease to expire.
 fn handover_seconds(context: &RequestContext<'_>) -> f64 {
-    let config = &context.info.config;
-    let grace = config.planned_grace().max(config.hooks.grace);
+    let grace = context.info.config.planned_stop_time();
     seconds(grace.max(context.view.status.election.lease_length))
 }
 

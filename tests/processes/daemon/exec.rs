@@ -9,6 +9,7 @@ use support::cluster::{Cluster, Timing, on_loopback};
 use support::documents::{Markdown, all_blocks};
 use support::harness::needs_root;
 use support::journal::{Journal, TICKER};
+use support::process::Process;
 use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
 /// Creates three voters and their journal, without starting them.
@@ -95,8 +96,7 @@ fn stop_parent_and_child(kill_mode: &str, on_sigterm: &str) -> Vec<String> {
          (trap 'record child' TERM; record begin; while :; do sleep 0.1; done) &
          while :; do wait; done"
     );
-    let mut command = exec(&cluster, &journal, 0, &[], &script);
-    command.env("RINGRIFT_PLANNED_SHUTDOWN", "1");
+    let command = exec(&cluster, &journal, 0, &[], &script);
     cluster.start_with(0, command);
     wait_for("the child", || (journal.count("begin", "exec") > 0).then_some(()));
 
@@ -196,6 +196,25 @@ fn step_down_waits_for_slow_shutdown() {
     // The old term writes nothing after the new term's first line.
     journal.check();
     watch.check(/* no_early_release */ false);
+}
+
+#[test]
+fn sigterm_leaves_time_to_save_and_the_next_process_waits_for_it() {
+    let mut cluster = on_loopback(1, Timing::AUTO);
+    let journal = Journal::of(&cluster);
+    let log_shutdown = r#"echo "end exec $RINGRIFT_TERM $RINGRIFT_NODE_ID" >> "$JOURNAL""#;
+    let script = format!("trap 'sleep 3; {log_shutdown}; exit' TERM; {TICKER}");
+    let first = exec(&cluster, &journal, 0, &[], &script);
+    let mut first = Process::start(first, cluster.dir.path(), "first");
+    wait_ticks(&journal, 0);
+
+    first.signal(Signal::TERM);
+    let second = exec(&cluster, &journal, 0, &[], TICKER);
+    cluster.start_with(0, second);
+    assert!(first.wait().success());
+    assert_eq!(journal.count("end", "exec"), 1, "the command must have saved its work");
+    wait_ticks(&journal, 0);
+    journal.check();
 }
 
 #[test]

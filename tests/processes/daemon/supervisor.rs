@@ -179,7 +179,7 @@ fn user_signals_affect_only_the_program() {
                  trap 'echo TERM >>got; exit' TERM";
     machine.write("job", &format!("{traps}; {IDLE}"));
     let supervisor = machine
-        .start(&format!("RINGRIFT_PLANNED_SHUTDOWN=1 exec $P exec --node {} -- sh job", NAMES[0]));
+        .start(&format!("exec $P exec --node {} -- sh job", NAMES[0]));
     machine.wait_for_file("up");
     let program = machine.command_pid();
     let reaper = parent(program);

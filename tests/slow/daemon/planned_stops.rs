@@ -55,8 +55,8 @@ impl Fixture {
             let options = new_node(NAMES[node]).exec(&["sh", "-c", COMMAND]);
             let mut command = cluster.command_of(node, options);
             command.env("JOURNAL", journal.path());
-            if is_shutdown_planned {
-                command.env("RINGRIFT_PLANNED_SHUTDOWN", "1");
+            if !is_shutdown_planned {
+                command.env("RINGRIFT_PLANNED_SHUTDOWN", "0");
             }
             cluster.start_with(node, command);
         }
