@@ -137,7 +137,7 @@ fn run_voters(config: &Config, directory: &Directory, work: &[String]) -> Result
             .filter_map(|id| Voter::new(config, *id, &directory.path))
             .collect();
         let cluster = Cluster { launcher, voters, directory: directory.path.clone(), output };
-        let work_grace = if work.is_empty() { None } else { Some(config.hooks.grace) };
+        let work_grace = if work.is_empty() { None } else { Some(config.planned_stop_time()) };
         cluster.run(work_grace).await
     });
     result.flatten().map_err(|error| Failure::new(Exit::Invariant, error.to_string()))
