@@ -218,13 +218,19 @@ pub type StartedWork = (Work, mpsc::UnboundedReceiver<RunnerReport>);
 ///
 /// # Errors
 /// The thread cannot be created, or this process cannot become a subreaper.
-pub fn start(me: NodeId, store: &Path, config: WorkConfig) -> io::Result<StartedWork> {
+pub fn start(
+    me: NodeId,
+    store: &Path,
+    config: WorkConfig,
+    planned_stop_time: Duration,
+) -> io::Result<StartedWork> {
     descendants::become_subreaper()?;
     let expiring_lease = watch::Sender::new(None);
     let (interrupted_sender, interrupted) = mpsc::unbounded_channel();
     let (runner, reports) = runner::spawn(
         PathBuf::from(SELF_EXE),
         config.hooks.kill_mode,
+        planned_stop_time,
         expiring_lease.subscribe(),
         interrupted_sender,
     )?;

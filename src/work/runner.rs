@@ -14,8 +14,8 @@
 //!    expired.
 //! 5. If less than the grace period is available, `on_lose` gets its share of the remaining time.
 //!    This includes a stop that becomes urgent before that hook has started.
-//! 6. An exit of the command is reported even if one of its processes cannot be killed. The next run
-//!    waits for that process.
+//! 6. Processes that the command leaves behind get SIGTERM, and the time of a planned stop. The next
+//!    run waits for them, even if they cannot be killed, but the report of the exit does not.
 
 use core::net::IpAddr;
 use core::ops::ControlFlow;
@@ -26,6 +26,7 @@ use std::io;
 use std::path::PathBuf;
 use std::thread;
 use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::RestartPolicy;
@@ -48,8 +49,12 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 /// The maximum restart delay. The backoff resets once the command has run this long.
 const MAX_BACKOFF: Duration = STABLE_AFTER;
 
-/// How long the report of an exit waits for the command's remaining processes to be killed.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the command's remaining processes may take to exit before they get SIGTERM. One that reads
+/// the command's output, such as a log compressor, only has to reach the end of it.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How long they may take to disappear after SIGKILL before that is logged.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request from the event loop to the runner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,7 +110,7 @@ pub enum RunnerReport {
         code: u8,
         /// How long it ran.
         ran: Duration,
-        /// The delay before the restart.
+        /// The longest delay before the restart, which includes the time for leftover processes.
         pause: Duration,
     },
     /// The command has exited and will not be restarted.
@@ -156,7 +161,7 @@ pub struct RunnerHandle {
 }
 
 /// Spawns the runner thread, which runs until the process exits. `program` is the path of this
-/// binary.
+/// binary, and `planned_stop_time` is how long the command's leftover processes may take to exit.
 ///
 /// A stop is urgent while `expiring_lease` holds the end of the lease. A leader change whose hook a
 /// stop has interrupted is handed back to `interrupted`.
@@ -166,6 +171,7 @@ pub struct RunnerHandle {
 pub fn spawn(
     program: PathBuf,
     kill_mode: KillMode,
+    planned_stop_time: Duration,
     expiring_lease: watch::Receiver<Option<Instant>>,
     interrupted: mpsc::UnboundedSender<RunnerCommand>,
 ) -> io::Result<(RunnerHandle, mpsc::UnboundedReceiver<RunnerReport>)> {
@@ -188,6 +194,7 @@ pub fn spawn(
         address: None,
         command: None,
         kill_mode,
+        planned_stop_time,
         term: None,
     };
     thread::Builder::new()
@@ -202,6 +209,7 @@ struct CommandState {
     job: Job,
     restart: RestartPolicy,
     kill_mode: KillMode,
+    planned_stop_time: Duration,
     phase: Phase,
     /// The processes of the latest run, until all of them have exited.
     running: Option<RunningProgram>,
@@ -226,6 +234,7 @@ struct Runner {
     address: Option<HeldAddress>,
     command: Option<CommandState>,
     kill_mode: KillMode,
+    planned_stop_time: Duration,
     /// The term whose work has started and has not been stopped.
     term: Option<u64>,
 }
@@ -366,6 +375,7 @@ impl Runner {
             job,
             restart,
             kill_mode: self.kill_mode,
+            planned_stop_time: self.planned_stop_time,
             phase: Phase::Waiting,
             running: None,
             pause: Duration::ZERO,
@@ -429,22 +439,21 @@ async fn run_command(
         (Phase::Running { since }, Some(running)) => {
             let code = running.exit_code().await;
             let ran = SystemClock.now().since(since);
-            // Kill any processes that the command has left behind.
-            if tokio::time::timeout(CLEANUP_TIMEOUT, running.kill()).await.is_ok() {
+            if timeout(DRAIN_TIMEOUT, running.wait()).await.is_ok() {
                 state.running = None;
             } else {
-                warn!(
-                    term = state.term,
-                    "cannot kill a process that the command has left behind; waiting for it"
-                );
+                info!(term = state.term, "stopping the processes that the command has left behind");
+                running.terminate();
             }
             (code, ran)
         }
         (_, previous) => {
-            tokio::time::sleep(state.pause).await;
+            let backoff = sleep(state.pause);
             if let Some(previous) = previous {
-                previous.kill().await;
+                stop_leftovers(previous, state.planned_stop_time, state.term).await;
             }
+            state.running = None;
+            backoff.await;
 
             match starter.start(&state.job, state.kill_mode) {
                 Ok(running) => {
@@ -477,9 +486,31 @@ async fn run_command(
     state.phase = Phase::Waiting;
     state.pause = if ran >= MAX_BACKOFF { INITIAL_BACKOFF } else { state.pause * 2 };
     state.pause = state.pause.clamp(INITIAL_BACKOFF, MAX_BACKOFF);
-    let CommandState { term, pause, .. } = *state;
+    let CommandState { term, mut pause, .. } = *state;
     warn!(term, code, pause_ms = pause.as_millis(), "command exited; restarting it");
+    if state.running.is_some() {
+        pause = pause.max(state.planned_stop_time);
+    }
     let _ = reports.send(RunnerReport::CommandRestarts { term, code, ran, pause });
+}
+
+/// Waits for the processes of a run that has exited, and kills them `allowed` after their SIGTERM. This
+/// function is cancel safe.
+async fn stop_leftovers(run: &mut RunningProgram, allowed: Duration, term: u64) {
+    let kill_at = run.terminate() + allowed;
+    if timeout(SystemClock.now().until(kill_at), run.wait()).await.is_ok() {
+        return;
+    }
+
+    let allowed_ms = allowed.as_millis();
+    warn!(
+        term,
+        allowed_ms, "a process that the command has left behind did not stop in time; killing it"
+    );
+    if timeout(KILL_TIMEOUT, run.kill()).await.is_err() {
+        warn!(term, "cannot kill a process that the command has left behind; waiting for it");
+        run.kill().await;
+    }
 }
 
 /// Takes the `Gain` at `index`, and drops the earlier leader changes that it makes obsolete.

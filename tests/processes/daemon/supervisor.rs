@@ -178,8 +178,7 @@ fn user_signals_affect_only_the_program() {
     let traps = "for s in USR1 USR2; do trap \"echo $s >>got; touch $s\" $s; done
                  trap 'echo TERM >>got; exit' TERM";
     machine.write("job", &format!("{traps}; {IDLE}"));
-    let supervisor = machine
-        .start(&format!("exec $P exec --node {} -- sh job", NAMES[0]));
+    let supervisor = machine.start(&format!("exec $P exec --node {} -- sh job", NAMES[0]));
     machine.wait_for_file("up");
     let program = machine.command_pid();
     let reaper = parent(program);

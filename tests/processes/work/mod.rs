@@ -25,11 +25,15 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
+        Self::with_planned_stop_time(Duration::from_millis(100))
+    }
+
+    fn with_planned_stop_time(time: Duration) -> Self {
         let program = PathBuf::from(env!("CARGO_BIN_EXE_ringrift-p2p"));
         let (_, expiring_lease) = watch::channel(None);
         let (interrupted, _) = mpsc::unbounded_channel();
         let (handle, reports) =
-            runner::spawn(program, KillMode::default(), expiring_lease, interrupted).unwrap();
+            runner::spawn(program, KillMode::default(), time, expiring_lease, interrupted).unwrap();
         Self { handle, reports, dir: tempfile::tempdir().unwrap() }
     }
 
@@ -394,12 +398,43 @@ fn gain_hook_daemon_lives_until_lose_hook_exits() {
     assert!(!is_running(&pid_file));
 }
 
+/// Starts a command whose first run exits with status 1, and leaves a server with this SIGTERM trap.
+fn crash_and_leave_a_server(fixture: &mut Fixture, trap: &str) {
+    let script = format!(
+        "cd {}; test -e server && {{ echo again; exec sleep 1000; }}
+         sh -c \"trap '{trap}' TERM; echo \\$\\$ > server; while :; do sleep 0.02; done\" &
+         until test -s server; do sleep 0.01; done; exit 1",
+        fixture.dir.path().display()
+    );
+    fixture.start_work(7, None, Some((&script, RestartPolicy::Always)));
+    let report = fixture.next_report();
+    assert!(matches!(report, RunnerReport::CommandRestarts { code: 1, .. }), "{report:?}");
+}
+
+#[test]
+fn restart_waits_only_until_leftover_processes_have_saved() {
+    let mut fixture = Fixture::with_planned_stop_time(TIMEOUT * 2);
+    crash_and_leave_a_server(&mut fixture, "sleep 1; echo saved; exit");
+    fixture.wait_for_journal("again");
+    assert_eq!(fixture.read_journal(), "saved\nagain\n");
+}
+
+#[test]
+fn lost_lease_cuts_the_time_of_leftover_processes_short() {
+    let mut fixture = Fixture::with_planned_stop_time(TIMEOUT * 2);
+    crash_and_leave_a_server(&mut fixture, "echo warned");
+    fixture.wait_for_journal("warned");
+    fixture.stop_work(7, None, Duration::ZERO);
+    assert_eq!(fixture.next_report(), RunnerReport::Stopped { term: 7 });
+    assert!(!is_running(&fixture.dir.path().join("server")));
+}
+
 #[test]
 fn leftover_processes_are_killed_before_restart() {
     let fixture = Fixture::new();
     let (start_daemon, pid_file) = daemon_script(&fixture);
     let script = format!(
-        "test -e {0} && {{ kill -0 $(cat {0}) && echo both; echo again; exec sleep 1000; }}\n{start_daemon}",
+        "trap '' TERM; test -e {0} && {{ kill -0 $(cat {0}) && echo both; echo again; exec sleep 1000; }}\n{start_daemon}",
         pid_file.display()
     );
     fixture.start_work(7, None, Some((&script, RestartPolicy::Always)));
