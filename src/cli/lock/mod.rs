@@ -112,7 +112,8 @@ pub struct LockArgs {
     pub rank: u8,
     /// Run this command line as the systemd unit ringrift-lock@NAME, now and at boot
     ///
-    /// Run it again to apply changed options.
+    /// Run it again to apply changed options. It refuses a command that only asks systemd or Docker
+    /// to run the program, because `lock` could not stop that.
     #[arg(long, conflicts_with_all = ["no_wait", "wait"])]
     pub install: bool,
     /// The arguments shared with `once`.
@@ -217,7 +218,7 @@ impl LockArgs {
             name: &job.name,
             target: job.target.as_target(),
             grace: job.grace,
-            has_command: !job.command.is_empty(),
+            command: &job.command,
             is_server: service.health.is_some() || !service.addresses.is_empty(),
             has_shell_code: service.notify.is_some()
                 || service.claim.is_some()

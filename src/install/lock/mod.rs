@@ -4,6 +4,7 @@
 //! administrator can add other drop-ins. Every check precedes the first change.
 
 mod drop_in;
+mod launcher;
 
 use core::time::Duration;
 use ringrift_client::api::StatusResponse;
@@ -14,7 +15,9 @@ use std::time::{Instant, SystemTime};
 use std::{env, fs, io, thread};
 
 use self::drop_in::{AFTER_MOUNTS, Directory, DropIn};
+use self::launcher::Launcher;
 use super::durable::{ENABLED_UNITS, sync_paths};
+use super::quoting::split_arguments;
 use super::setup::service::{failure_since, unit_property};
 use super::setup::steps::command;
 use super::staged_file::{StagedFile, reset_umask};
@@ -39,11 +42,18 @@ pub struct Request<'a> {
     pub name: &'a LockName,
     pub target: Target<'a>,
     pub grace: Option<Duration>,
-    pub has_command: bool,
+    /// The program and its arguments, if there is one.
+    pub command: &'a [OsString],
     /// Whether the lock has a health check or an address.
     pub is_server: bool,
     /// Whether an option, such as `--claim`, runs shell code.
     pub has_shell_code: bool,
+}
+
+impl Request<'_> {
+    const fn has_command(&self) -> bool {
+        !self.command.is_empty()
+    }
 }
 
 /// Installs the command line of this process, whose arguments have been validated.
@@ -51,6 +61,10 @@ pub struct Request<'a> {
 /// # Errors
 /// Exit status 75 if nothing can be installed, and 69 if the unit does not start.
 pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
+    let unit = LockUnit::new(request.name);
+    let old_text = unit.installed_text();
+    check_launcher(request.command, old_text.as_deref())?;
+
     if !Path::new("/run/systemd/system").exists() {
         return Err(refuse(
             "--install requires systemd, which is not running. Have your service manager run this \
@@ -62,12 +76,10 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
     }
 
     let node = request.target.find()?;
-    let unit = LockUnit::new(request.name);
     if unit_property(&unit.name, "NeedDaemonReload") == "yes" {
         systemctl(&["daemon-reload"])?;
     }
     let template = find_template(&unit)?;
-    let old_text = unit.installed_text();
     if let Some(conflict) = conflict(&unit, request, old_text.is_some()) {
         return Err(refuse(&format!(
             "{} is configured by other means than --install: {conflict}. Undo that, or choose \
@@ -81,7 +93,7 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
 
     let has_changed = old_text.as_ref() != Some(&text);
     let only_adds_ordering = old_text.as_ref() == Some(&text.replacen(AFTER_MOUNTS, "", 1));
-    let has_moved = request.has_command
+    let has_moved = request.has_command()
         && old_text.as_deref().map(working_directory) != Some(working_directory(&text));
     let must_restart = has_moved || !is_running(&unit, &drop_in.command_line);
     if has_changed {
@@ -120,6 +132,22 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
 
 fn refuse(reason: &str) -> Failure {
     Failure::refused(reason).nothing_changed()
+}
+
+/// Refuses a command whose program `lock` could not stop, unless the drop-in runs it already. A script
+/// that maintains such a unit must keep working.
+fn check_launcher(command: &[OsString], drop_in: Option<&str>) -> Result<(), Failure> {
+    let Some(launcher) = Launcher::of(command) else { return Ok(()) };
+
+    let line = drop_in.and_then(|text| unit_file::start_commands(text).next_back());
+    let words = line.and_then(split_arguments).unwrap_or_default();
+    let installed = words.into_iter().skip_while(|word| word != "--").skip(1);
+    if installed.map(OsString::from).collect::<Vec<_>>() != command {
+        return Err(refuse(&launcher.explanation()));
+    }
+
+    eprintln!("warning: {}", launcher.explanation());
+    Ok(())
 }
 
 fn systemctl(arguments: &[&str]) -> Result<(), Failure> {
@@ -210,8 +238,8 @@ fn settings(request: &Request<'_>, binary: OsString) -> Result<DropIn, Failure> 
         command_line.remove(index);
     }
 
-    let is_required = request.has_command || request.target.config.is_some_and(Path::is_relative);
-    let runs_programs = request.has_command || request.has_shell_code;
+    let is_required = request.has_command() || request.target.config.is_some_and(Path::is_relative);
+    let runs_programs = request.has_command() || request.has_shell_code;
     let directory = if is_required || runs_programs {
         let path = env::current_dir()
             .map_err(|error| refuse(&format!("cannot determine the current directory: {error}")))?;
@@ -222,7 +250,7 @@ fn settings(request: &Request<'_>, binary: OsString) -> Result<DropIn, Failure> 
     let search_path = if runs_programs { env::var_os("PATH") } else { None };
 
     // A server may be the one that provides this machine's mounts.
-    let waits_for_mounts = request.has_command && !request.is_server;
+    let waits_for_mounts = request.has_command() && !request.is_server;
     Ok(DropIn { command_line, directory, search_path, grace: request.grace, waits_for_mounts })
 }
 
@@ -291,4 +319,20 @@ fn instructions(unit: &LockUnit, drop_in: &DropIn) -> String {
          Log:           sudo journalctl -u {name}\n\
          Remove:        sudo systemctl disable --now {name} && sudo systemctl revert {name}"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn launcher_is_accepted_only_if_it_is_installed_already() {
+        let command = ["systemctl", "start", "my app"].map(OsString::from);
+        let drop_in = |unit| {
+            format!("ExecStart=\nExecStart=/bin/ringrift-p2p lock x -- systemctl start {unit}\n")
+        };
+        assert!(check_launcher(&command, Some(&drop_in("\"my app\""))).is_ok());
+        assert!(check_launcher(&command, Some(&drop_in("other"))).is_err());
+        assert!(check_launcher(&command, None).is_err());
+    }
 }

@@ -2,6 +2,7 @@
 
 mod cloud;
 mod flock;
+mod launchers;
 mod leftovers;
 mod once;
 mod service;
