@@ -34,8 +34,7 @@ pub enum Exit {
     VoteStore,
     /// The exit status of a child process, or 128 plus the number of the signal that killed it.
     Propagated(u8),
-    /// 75: the request was refused. Nothing has changed, and a retry may succeed. The exception is a
-    /// `trigger` that gets `PROMISED`, which may have begun a handover.
+    /// 75: the request was refused. Nothing has changed, and a retry may succeed.
     Refused,
 }
 

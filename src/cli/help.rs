@@ -50,8 +50,7 @@ Exit status:
   70  An internal error. Please report it as a bug.
   74  The vote store is in use, cannot be read or written, belongs to another
       node, is out of date, or has a newer format.
-  75  The command was refused, and nothing has changed, except that a trigger
-      that gets PROMISED may have begun a handover.
+  75  The command was refused, and nothing has changed.
       lock and once also use this status if they give up without running their
       command, or have to stop it.
 

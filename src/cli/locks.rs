@@ -17,7 +17,7 @@ use std::time::Instant;
 use super::confirm::confirm_off;
 use super::services;
 use super::target::{ShowArgs, TargetArgs, admin_command};
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::node_client::locks::{post, wait_for_leader};
 use crate::node_client::{NodeUrl, parse};
 use crate::state::services::{candidate_fault, is_healthy_name};
@@ -218,7 +218,11 @@ fn explain_refusal(failure: Failure, service: Option<&ServiceInfo>, to: NodeId) 
         return failure;
     }
     let Some(fault) = on_target.find_map(candidate_fault) else { return failure };
-    Failure::refused(format!("cannot move {}: {fault}; nothing has changed", service.lock))
+    let message = format!("cannot move {}: {fault}", service.lock);
+    match failure.exit {
+        Exit::Refused => Failure::refused(format!("{message}; nothing has changed")),
+        _ => Failure::unavailable(message).outcome_unknown("locks"),
+    }
 }
 
 /// Returns a note if `--prefer` will take the service away from `to` again.

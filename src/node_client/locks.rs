@@ -14,7 +14,7 @@ use std::time::Instant;
 use super::target::Target;
 use super::{NodeUrl, admin, failure, parse, request};
 use crate::config::token;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -78,6 +78,8 @@ pub fn post<T: DeserializeOwned>(
             Some(ErrorCode::NoLeader | ErrorCode::NoAnswer | ErrorCode::Stopping) => {
                 Err(failure.outcome_unknown(listing))
             }
+            // The leader may have refused only a retransmission.
+            Some(_) if failure.exit == Exit::Unavailable => Err(failure.outcome_unknown(listing)),
             _ => Err(failure),
         },
     }

@@ -64,11 +64,10 @@ pub struct OperatorResponse {
 ///
 /// Nothing has changed, with these exceptions:
 ///
-/// - `started` is true: a part of the command has taken effect.
+/// - `started` is true: the command may have taken effect, wholly or in part.
 /// - `error_code` is `TIMEOUT`, or a route for locks or jobs has returned status 503: the outcome is
 ///   not known.
 /// - `error_code` is `HOOK_FAILED`: the work is stopped, although `on_lose` has failed.
-/// - A trigger gets `PROMISED`: the leader may have received it and begun a handover.
 ///
 /// An [`ErrorResponse`] also deserializes as this type.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -77,8 +76,8 @@ pub struct RefusalResponse {
     /// Always false.
     #[serde(default)]
     pub accepted: bool,
-    /// Whether a part of the command has taken effect. Omitted if the node is not the leader, or if
-    /// the outcome is not known.
+    /// Whether any of the command may have taken effect. Omitted if the node is not the leader, and
+    /// with `TIMEOUT`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started: Option<bool>,
     /// A machine-readable code, such as `NO_QUORUM`.

@@ -111,7 +111,7 @@ pub use placement::{FAILBACK_DELAY, FAILURE_MEMORY};
 pub use quarantine::{MissedChanges, QuarantineCause};
 pub use replica::{Replica, StoredTable, TableWrite};
 pub use replication::{Quorum, Replication};
-pub use requests::{Availability, CommandResult, Failure, LockCommand};
+pub use requests::{Availability, CommandResult, Failure, LockCommand, RETRANSMIT_INTERVAL};
 pub use rescue::RescueFetch;
 pub use service::{
     Context, Destination, ElectionOutput, Input, LastLeader, LockService, LockServiceStatus,

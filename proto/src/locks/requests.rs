@@ -17,7 +17,7 @@ use crate::time::Instant;
 
 /// The retransmission interval while a client is waiting. It bounds how long a holder needs to
 /// recover from an outage.
-pub(super) const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(200);
+pub const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The retransmission interval of a request that is queued at the leader. It bounds how long a lock
 /// stays unused if its grant was lost on the way.

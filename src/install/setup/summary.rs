@@ -90,12 +90,8 @@ pub(super) fn settle(
 
     if let Some(old) = replaces {
         waiter.wait(|_, _| true)?;
-        retry(|| replace::attempt(&layout.config, old)).map_err(|error| {
-            Failure::new(
-                error.exit,
-                format!("{name} has joined, but has not replaced {old} yet: {error}"),
-            )
-        })?;
+        retry(|| replace::attempt(&layout.config, old))
+            .map_err(|error| unfinished_replacement(name, old, &error))?;
     }
 
     let cluster = waiter.wait(|cluster, waited| {
@@ -207,6 +203,11 @@ fn retry(change: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
             result => return result,
         }
     }
+}
+
+/// The machine has been set up by now, so this is never a refusal, whatever `error` is.
+fn unfinished_replacement(name: NodeId, old: NodeId, error: &Failure) -> Failure {
+    Failure::unavailable(format!("{name} has joined, but has not replaced {old} yet: {error}"))
 }
 
 fn fetch_state(layout: &Layout, asks_leader: bool) -> Result<ClusterState, Failure> {
@@ -532,5 +533,12 @@ mod tests {
         assert!(!second.contains("standby"), "{second}");
         assert!(summary(&all, &["a", "b", "c", "d"], 1, Some("d")).contains("\nd is a standby"));
         assert!(summary(&all, &["a", "b"], 0, None).contains("cannot survive a failure"));
+    }
+
+    #[test]
+    fn refused_replacement_does_not_claim_that_the_machine_is_unchanged() {
+        let [new, old] = ["d", "a"].map(|name| name.parse().unwrap());
+        let failure = unfinished_replacement(new, old, &Failure::refused("NOT_READY"));
+        assert_eq!(failure.exit.code(), 69);
     }
 }

@@ -86,9 +86,7 @@ fn break_succeeds_after_a_lost_reply() {
         (held["holder_state"] == "dead" && held["renewed_seconds"].as_f64()? > 16.0).then_some(())
     });
 
-    scene.network.heal();
-    let from_leader = format!("ip saddr {} meta l4proto udp", address(*leader));
-    cluster.net(admin).nft(&format!("add rule inet cut input {from_leader} drop"));
+    drop_replies(&scene, admin);
     let command = format!("locks break db --yes-these-are-off {}", NAMES[holder]);
     let command = start(cluster, admin, &command);
     wait_for("the break", || (get(cluster, *leader, "/locks")["locks"] == json!([])).then_some(()));
@@ -96,6 +94,39 @@ fn break_succeeds_after_a_lost_reply() {
     tcp_client(cluster, *leader).acquire("other", json!({}));
     scene.network.heal();
     assert_exit(command, 0, "");
+}
+
+/// Drops the datagrams from the leader to `node`, until the network heals.
+fn drop_replies(scene: &Scene, node: usize) {
+    scene.network.heal();
+    let from_leader = format!("ip saddr {} meta l4proto udp", address(scene.leader));
+    scene.cluster.net(node).nft(&format!("add rule inet cut input {from_leader} drop"));
+}
+
+#[test]
+fn refusal_after_a_lost_reply_does_not_deny_the_change() {
+    let scene = Scene::settled(3, Timing::LONG);
+    let Scene { cluster, leader, .. } = &scene;
+    let [admin, _] = scene.others();
+    tcp_client(cluster, admin).run_job("report", 0);
+    drop_replies(&scene, admin);
+
+    let mut client = tcp_client(cluster, admin);
+    client.send("POST", "/jobs", "", r#"{"forget": "report"}"#);
+    wait_for("the change", || (get(cluster, *leader, "/jobs")["jobs"] == json!([])).then_some(()));
+    tcp_client(cluster, *leader).acquire("report", json!({ "once_within_seconds": 600 }));
+    scene.network.heal();
+
+    let (status, refusal) = client.receive();
+    assert_eq!((status, &refusal["started"]), (409, &json!(true)), "{refusal}");
+    assert!(!refusal.to_string().contains("nothing has changed"), "{refusal}");
+
+    drop_replies(&scene, admin);
+    client.send("POST", "/locks/db", "", r#"{"move_to": "x", "timeout_seconds": 30}"#);
+    // The first reply is certainly lost once a later request has timed out.
+    assert_eq!(cluster.request(admin, "POST", "/locks/other").map(|reply| reply.status), Some(503));
+    scene.network.heal();
+    assert_eq!(client.receive().1["started"], true);
 }
 
 #[test]

@@ -102,8 +102,9 @@ fn forwarded_trigger_ends_when_leader_is_suspected() {
     net.with(id("c"), |node, now| {
         node.handle(now, Input::PeerHealth { voter: id("a"), health: PeerHealth::Suspected(now) });
     });
+    // The leader may have received the request, so the reply must leave the outcome open.
     assert!(
-        matches!(net.reply(1), Reply::TryLater { why: Refused::Promised { .. }, .. }),
+        matches!(net.reply(1), Reply::TryLater { why: Refused::TransferTimedOut { .. }, .. }),
         "{:?}",
         net.replies
     );

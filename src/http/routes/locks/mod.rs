@@ -19,12 +19,13 @@ use hyper::http::request::Parts;
 use ringrift_client::api::{ErrorCode, LockRequest};
 use ringrift_client::user_namespace::identifies_user;
 use ringrift_proto::locks::{LockCommand, MAX_ATTEMPT};
-use ringrift_wire::{Caller, LockOp, LockResult, UserName};
+use ringrift_wire::{Caller, LockOp, LockResult, NodeId, UserName};
 use tokio::time::{Instant, sleep};
 
 use super::operator;
 use crate::http::access::Access;
 use crate::http::access::peer::Peer;
+use crate::http::known_locks::Unavailable;
 use crate::http::response::HttpResponse;
 use crate::http::server::client::Client;
 use crate::http::server::state::Server;
@@ -32,7 +33,7 @@ use invocations::{Invocation, SeriesKey};
 use request::{PATH_PREFIX, parse_name};
 use response::unavailable;
 pub use service::candidate;
-use submit::LockReply;
+use submit::{Answer, LockReply};
 pub(super) use table::held_locks;
 use withdraw::Arrival;
 
@@ -72,17 +73,19 @@ impl Server {
         };
         let command = request::command(lock, attempt, &request, caller, (shared.wall_clock)())?;
         let command = service::describe(command, &request, shared.info.node)?;
-        if matches!(command.op, LockOp::Handover { .. }) {
-            self.require(self.identify(parts, client, Access::Admin).await, Access::Admin)?;
-        }
-
         let wait = request::max_wait(&command);
+
+        if let LockOp::Handover { to } = command.op {
+            self.require(self.identify(parts, client, Access::Admin).await, Access::Admin)?;
+            client.extend_timeout(wait + command.timeout);
+            let answer = self.move_lock(command, to).await.map_err(unavailable)?;
+            return Ok(response::from_move(&command, to, answer));
+        }
         client.extend_timeout(wait + command.timeout);
 
         // Stays open until the grant is recorded, so that a concurrent withdrawal sees either.
         let open_request = shared.locks.open(lock, attempt, command.op);
         let reply = match command.op {
-            LockOp::Handover { .. } => self.move_lock(command).await,
             LockOp::Acquire { .. } => {
                 let series = request::series(&command, &request, arrival.at)?;
                 // Treat a closed connection as a withdrawal only if the request has a timeout. A client
@@ -172,16 +175,16 @@ impl Server {
         }
     }
 
-    async fn move_lock(&self, command: LockCommand) -> LockReply {
+    async fn move_lock(&self, command: LockCommand, to: NodeId) -> Result<Answer, Unavailable> {
         let deadline = Instant::now() + MOVE_RETRY_PERIOD;
+        let mut may_be_repeated = false;
         loop {
-            let reply = self.shared.lock_command(command).await?;
-            let target_is_not_waiting = matches!(
-                (&reply.1, command.op),
-                (Some(LockResult::Held { by, .. }), LockOp::Handover { to }) if *by != to
-            );
+            let answer = self.shared.change_command(command).await?;
+            may_be_repeated |= answer.may_be_repeated;
+            let target_is_not_waiting =
+                matches!(answer.result, Some(LockResult::Held { by, .. }) if by != to);
             if !target_is_not_waiting || Instant::now() >= deadline {
-                return Ok(reply);
+                return Ok(Answer { may_be_repeated, ..answer });
             }
             sleep(MOVE_RETRY_INTERVAL).await;
         }

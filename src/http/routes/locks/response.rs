@@ -1,11 +1,12 @@
 //! Translates the leader's result into the response to `POST /locks/NAME`.
 
 use hyper::StatusCode;
-use ringrift_client::api::{ErrorCode, JobRun, LockResponse, LockState};
+use ringrift_client::api::{ErrorCode, JobRun, LockResponse, LockState, RefusalResponse};
 use ringrift_proto::locks::LockCommand;
 use ringrift_proto::node::Refused;
-use ringrift_wire::{Limit, LockName, LockOp, LockResult, NodeId, Run};
+use ringrift_wire::{Limit, LockName, LockResult, NodeId, Run};
 
+use super::submit::Answer;
 use crate::http::known_locks::Unavailable;
 use crate::http::response::{HttpResponse, code_of};
 use crate::http::routes::operator;
@@ -17,7 +18,7 @@ pub(super) fn from_result(
     term: u64,
     result: Option<LockResult>,
 ) -> HttpResponse {
-    let LockCommand { lock, attempt, op, .. } = *command;
+    let LockCommand { lock, attempt, .. } = *command;
     let mut body = LockResponse {
         lock: lock.to_string(),
         attempt,
@@ -25,13 +26,6 @@ pub(super) fn from_result(
         is_service: command.candidate.is_some(),
         ..LockResponse::default()
     };
-
-    if let LockOp::Handover { to } = op {
-        return match move_refusal(lock, to, result) {
-            Some(refusal) => conflict(&refusal),
-            None => HttpResponse::json(StatusCode::OK, &body),
-        };
-    }
 
     let Some(result) = result else {
         LockState::NewLeader.as_str().clone_into(&mut body.state);
@@ -48,6 +42,18 @@ pub(super) fn from_result(
 
     let is_conflict = refusal.is_some() && state != LockState::Done;
     HttpResponse::json(if is_conflict { StatusCode::CONFLICT } else { StatusCode::OK }, &body)
+}
+
+/// Returns the response to `command`, which moves its lock to the node `to`.
+pub(super) fn from_move(command: &LockCommand, to: NodeId, answer: Answer) -> HttpResponse {
+    let LockCommand { lock, attempt, .. } = *command;
+    let Answer { term, result, may_be_repeated } = answer;
+    if let Some(refusal) = move_refusal(lock, to, result) {
+        return refused_change(&refusal, may_be_repeated);
+    }
+
+    let body = LockResponse { lock: lock.to_string(), attempt, term, ..LockResponse::default() };
+    HttpResponse::json(StatusCode::OK, &body)
 }
 
 /// Returns why the leader did not move `lock` to the node `to`, if it refused.
@@ -142,6 +148,21 @@ pub(super) fn superseded(command: &LockCommand, term: Option<u64>) -> HttpRespon
 pub(super) fn withdrawn() -> HttpResponse {
     let message = "the request was withdrawn because its connection was closed";
     HttpResponse::bad_request(message).closing()
+}
+
+/// Returns the response for a change that the leader has refused. See [`Answer::may_be_repeated`].
+pub(super) fn refused_change(refusal: &Refused, may_be_repeated: bool) -> HttpResponse {
+    if !may_be_repeated {
+        return conflict(refusal);
+    }
+
+    let reason = refusal.to_string().replace("; nothing has changed", "");
+    let message = format!(
+        "{reason}. The leader's first reply was late or lost, so this may refer to a repetition"
+    );
+    let body =
+        RefusalResponse { started: Some(true), ..operator::refusal(code_of(refusal), message) };
+    HttpResponse::json(StatusCode::CONFLICT, &body)
 }
 
 /// Returns the response for a command that the leader has refused.
