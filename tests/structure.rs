@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// The modules of `proto/src`, lowest layer first. A module may import only from lower layers.
 const PROTO_LAYERS: &[&[&str]] = &[
     &["hash", "latest", "rng", "sender", "setup", "tailscale", "time"],
-    &["past_promises", "stalls"],
+    &["past_promises", "private_ranges", "stalls"],
     &["locks", "path_monitor", "transport_choice"],
     &["election", "membership"],
     &["node"],

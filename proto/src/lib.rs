@@ -17,7 +17,7 @@
 //! | `setup`, `sender` | the identity of this node, and of the sender of a datagram |
 //! | [`past_promises`] | when a voter last made a promise |
 //! | [`stalls`] | a record of short outages, for advice to the operator |
-//! | [`hash`], [`tailscale`], `latest` | small helpers |
+//! | [`hash`], [`private_ranges`], [`tailscale`], `latest` | small helpers |
 //!
 //! # Failure modes and how they are prevented
 //!
@@ -40,6 +40,7 @@ pub mod membership;
 pub mod node;
 pub mod past_promises;
 pub mod path_monitor;
+pub mod private_ranges;
 pub mod rng;
 mod sender;
 mod setup;

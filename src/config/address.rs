@@ -2,7 +2,6 @@
 
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
-use ringrift_proto::tailscale::in_tailscale_range;
 use ringrift_wire::NodeId;
 
 use super::diagnostics::Diagnostics;
@@ -68,18 +67,6 @@ pub(super) fn read(raw: &str) -> Result<Address, (String, &'static str)> {
 fn is_label(label: &str) -> bool {
     (1..=63).contains(&label.len())
         && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
-}
-
-/// Returns whether `ip` is unreachable from the internet: a private, link-local, loopback or
-/// Tailscale address.
-#[must_use]
-pub fn is_private(ip: IpAddr) -> bool {
-    let ip = ip.to_canonical();
-    let is_local = match ip {
-        IpAddr::V4(ip) => ip.is_private() || ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
-    };
-    is_local || in_tailscale_range(ip) || ip.is_loopback() || ip.is_unspecified()
 }
 
 /// Returns whether `ip` is the IPv4 broadcast address.

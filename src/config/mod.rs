@@ -86,7 +86,6 @@ use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-pub use address::is_private;
 pub use bind::Bind;
 pub use convert::parse;
 pub use election::ElectionConfig;
@@ -111,6 +110,7 @@ pub use membership::MembershipConfig;
 pub use params::{derived_params, node_params, static_ranks};
 pub use ringrift_client::DEFAULT_PORT;
 pub use ringrift_client::text;
+pub use ringrift_proto::private_ranges::is_private;
 pub use ringrift_proto::tailscale::in_tailscale_range;
 pub use scheduling::Scheduling;
 pub use schema::{documented_keys, known_keys};

@@ -5,7 +5,7 @@ use core::net::IpAddr;
 use ipnet::IpNet;
 use serde_json::Value as Json;
 
-use super::address::is_private;
+use super::is_private;
 use super::raw::Value;
 use super::scalar::{escaped, strip_quotes};
 use super::section::Section;
