@@ -79,6 +79,7 @@ impl Operator {
             return Some(Remedy::EditFile);
         }
 
+        let text = text.replace("`sudo ", "`");
         let (before, command) = text.split_once("`ringrift-p2p voters ")?;
         let (command, _) = command.split_once('`')?;
         let mut machines = self.cluster.running().into_iter();
