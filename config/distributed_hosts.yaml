@@ -38,9 +38,6 @@ election:
 hosts:
   nebius-backbone-1:
     tailscale_ip: 100.64.0.1
-    # A node listens on every address, so without a gossip key anyone who reaches a public one can forge messages. Give
-    # each host this line to listen only on Tailscale and localhost:
-    # bind: tailscale
     priority: 1
     gpu: L40S
   nebius-h100-3:

@@ -44,6 +44,7 @@ pub mod http {
 
 pub mod net {
     pub use crate::net::encryption::keyring::Keyring;
+    pub use crate::net::probe::Probe;
 }
 
 pub mod peer {

@@ -1,6 +1,6 @@
 //! The startup settings that all parts of a node share.
 
-use core::net::SocketAddr;
+use core::net::{IpAddr, SocketAddr};
 use ringrift_wire::{Boot, NodeId};
 use std::collections::BTreeSet;
 
@@ -22,6 +22,9 @@ pub struct Setup {
     pub bootstraps_alone: bool,
     /// Every other configured host.
     pub peers: Vec<Peer>,
+    /// Every IP address that the configuration spells out, including the further ones of an address
+    /// list and this node's own.
+    pub listed_ips: BTreeSet<IpAddr>,
     /// Whether the cluster has a gossip key. If so, any member is trusted to report the voter set;
     /// otherwise only configured hosts are.
     pub has_key: bool,

@@ -99,6 +99,7 @@ kinds! {
     LeadersDiffer = "leaders_differ" Warning: "voters have reported different leaders for more than ten seconds",
     OldLeaders = "old_leaders" Warning:
         "the Python cluster that this node shadows has more than one leader",
+    StrangerIgnored = "stranger_ignored" Warning: "without a key, this node ignores gossip from an unlisted public address",
     AddressRefused = "address_refused" Warning: "a node advertises an unusable address",
     MembersFull = "members_full" Warning: "`membership.max_members` has kept a node from joining in the last minute",
     DiskFull = "disk_full" Warning: "the disk that holds the vote store is full",

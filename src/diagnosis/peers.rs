@@ -48,6 +48,7 @@ impl Problems<'_> {
         self.check_version_mismatch();
         self.check_cluster_mismatch();
         self.check_foreign_gossip();
+        self.check_strangers();
     }
 
     fn check_settings(&mut self) {
@@ -100,9 +101,9 @@ impl Problems<'_> {
             // A member on another release may still look reachable, because pings have barely
             // changed between releases.
             let is_affected =
-                !member.is_reachable() || matches!(peer.error, DecodeError::Version(_));
+                !member.is_reachable() || matches!(peer.latest, DecodeError::Version(_));
             if is_affected && peer.is_recent(view.now) {
-                failures.push((member.id, peer.error));
+                failures.push((member.id, peer.latest));
             }
         }
         failures
@@ -200,11 +201,10 @@ impl Problems<'_> {
         let unreadable = self.context.info.unreadable.load();
         let (senders, errors): (Vec<String>, Vec<DecodeError>) = unreadable
             .iter()
-            .filter(|(_, peer)| peer.is_recent(self.view.now))
-            .filter(|(_, peer)| peer.last_at.since(peer.first_at) >= PERSISTENCE_THRESHOLD)
+            .filter(|(_, peer)| peer.has_lasted(PERSISTENCE_THRESHOLD, self.view.now))
             .filter(|(ip, _)| !self.is_member_address(**ip))
             .take(MAX_SENDERS)
-            .map(|(ip, peer)| (ip.to_string(), peer.error))
+            .map(|(ip, peer)| (ip.to_string(), peer.latest))
             .unzip();
         if senders.is_empty() {
             return;
@@ -231,6 +231,35 @@ impl Problems<'_> {
             share_key_remedy(&format!("{inspection}. After a missed key rotation, {copy}"))
         };
         self.add(Kind::OtherCluster, text, fix);
+    }
+
+    /// Reports the public senders that this node keeps ignoring because it has no key.
+    fn check_strangers(&mut self) {
+        let strangers = self.context.info.strangers.load();
+        let senders: Vec<String> = strangers
+            .iter()
+            .filter(|(_, series)| series.has_lasted(PERSISTENCE_THRESHOLD, self.view.now))
+            // A member with a private path loses nothing if it also tries a public one.
+            .filter(|(_, series)| !series.latest.is_some_and(|name| self.view.is_reachable(name)))
+            .take(MAX_SENDERS)
+            .map(|(ip, series)| match series.latest {
+                Some(name) => format!("{ip}, which calls itself {name}"),
+                None => ip.to_string(),
+            })
+            .collect();
+        if senders.is_empty() {
+            return;
+        }
+
+        let text = format!(
+            "This node ignores gossip from {}. It was not told about that public address, and \
+             without a gossip key any machine can claim any name",
+            senders.join(", and from ")
+        );
+        let fix = "If the machine is no longer yours, block it in the firewall. If it is, connect it \
+                   over your private network, list its address under `hosts` on every node, or give \
+                   all nodes a key";
+        self.add(Kind::StrangerIgnored, text, fix.to_owned());
     }
 
     fn is_member_address(&self, ip: IpAddr) -> bool {
@@ -277,12 +306,13 @@ mod tests {
     use core::time::Duration;
     use ringrift_client::api::Problem;
     use ringrift_proto::membership::Health;
+    use ringrift_proto::node::status::VoteProblem;
     use std::sync::Arc;
 
     use super::*;
     use crate::diagnosis::problems;
     use crate::http::fixtures::{context_at, info};
-    use crate::state::{UnreadablePeer, UnreadablePeers};
+    use crate::state::{Series, UnreadablePeers};
     use crate::telemetry::fixtures::{self, NOW};
 
     /// Returns the mismatches after a dead member or a stranger has sent undecodable gossip for
@@ -299,7 +329,7 @@ mod tests {
         } else {
             [192, 0, 2, 9].into()
         };
-        let peer = UnreadablePeer { error, first_at: NOW, last_at };
+        let peer = Series { latest: error, first_at: NOW, last_at };
         info.unreadable.store(Arc::new([(ip, peer)].into()));
         problems(&context)
             .into_iter()
@@ -316,11 +346,44 @@ mod tests {
     }
 
     #[test]
+    fn stranger_is_named_only_while_it_persists() {
+        for (length, silence, is_reported) in [(9, 0, false), (10, 0, true), (10, 30, false)] {
+            let (status, info) = (fixtures::leader(), info());
+            let last_at = NOW + Duration::from_secs(length);
+            let series = Series { latest: Some(fixtures::id("d")), first_at: NOW, last_at };
+            info.strangers.store(Arc::new([([203, 0, 113, 4].into(), series)].into()));
+
+            let now = last_at + Duration::from_secs(silence);
+            let problems = problems(&context_at(&status, &info, now));
+            let problem = problems.iter().find(|problem| problem.code == "stranger_ignored");
+            let text = problem.map_or("", |problem| &problem.text);
+            assert_eq!(text.contains("203.0.113.4, which calls itself d"), is_reported, "{text}");
+        }
+    }
+
+    #[test]
+    fn advice_to_admit_a_public_address_says_what_it_is() {
+        for (address, is_stranger) in [("203.0.113.5:8770", true), ("10.0.0.5:8770", false)] {
+            let (mut status, info) = (fixtures::leader(), info());
+            let voter = status.voters.iter_mut().find(|voter| !voter.is_self).unwrap();
+            voter.problem = Some(VoteProblem::Moved);
+            let member = status.members.iter_mut().find(|member| member.id == voter.id).unwrap();
+            member.address = address.parse().ok();
+
+            let problems = problems(&context_at(&status, &info, NOW));
+            let problem = problems.iter().find(|problem| problem.code == "vote_not_counted");
+            let fix = problem.unwrap().fix.as_ref().unwrap();
+            assert!(fix.contains(address), "{fix}");
+            assert_eq!(fix.contains("any machine can call itself"), is_stranger, "{fix}");
+        }
+    }
+
+    #[test]
     fn key_advice_depends_only_on_the_reported_senders() {
         for (error, advises_key) in [(DecodeError::Seal, true), (DecodeError::Cluster, false)] {
             let now = NOW + PERSISTENCE_THRESHOLD;
-            let persistent = UnreadablePeer { error, first_at: NOW, last_at: now };
-            let stray = UnreadablePeer { error: DecodeError::Seal, first_at: now, last_at: now };
+            let persistent = Series { latest: error, first_at: NOW, last_at: now };
+            let stray = Series { latest: DecodeError::Seal, first_at: now, last_at: now };
             let mut senders = UnreadablePeers::default();
             senders.insert(IpAddr::from([192, 0, 2, 201]), persistent);
             senders.insert(IpAddr::from([192, 0, 2, 202]), stray);
@@ -351,7 +414,7 @@ mod tests {
             let voters = Arc::clone(&status.voter_set);
             for member in status.members.iter_mut().filter(|m| voters.contains(m.id)).take(lost) {
                 member.health = Health::Dead;
-                let peer = UnreadablePeer { error: DecodeError::Seal, first_at: NOW, last_at: NOW };
+                let peer = Series { latest: DecodeError::Seal, first_at: NOW, last_at: NOW };
                 senders.insert(member.address.unwrap().ip(), peer);
             }
             let info = info();

@@ -1,7 +1,7 @@
 //! Reports voters that are missing or drained, or whose votes do not count.
 
 use ringrift_proto::node::status::{VoteProblem, VoterStatus};
-use ringrift_proto::node::{describe_unresponsive, format_list};
+use ringrift_proto::node::{describe_unresponsive, format_list, stranger_warning};
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Eligibility, NodeId};
 
@@ -157,10 +157,7 @@ impl Problems<'_> {
             }
             VoteProblem::Moved => (
                 "responds from an address other than its registered one, so it cannot vote",
-                self.context.gossip_address(id).map(|address| {
-                    let add = admin_command(self.context, &format!("voters add {id}={address}"));
-                    format!("If it has moved: {add}")
-                }),
+                self.move_advice(id),
             ),
             VoteProblem::Undialled => (
                 "is reachable only through its own outbound connections, so it cannot vote without a \
@@ -169,6 +166,17 @@ impl Problems<'_> {
             ),
         };
         self.add(Kind::VoteNotCounted, format!("{id} {description}"), fix);
+    }
+
+    /// Says how to admit a voter at the undeclared address from which it responds.
+    fn move_advice(&self, id: NodeId) -> Option<String> {
+        let address = self.context.gossip_address(id)?;
+        let add = admin_command(self.context, &format!("voters add {id}={address}"));
+        let has_key = self.context.info.keys.load().required.is_some();
+        Some(match stranger_warning(id.as_str(), address) {
+            Some(warning) if !has_key => format!("{warning}. Only if {id} has moved there: {add}"),
+            _ => format!("If it has moved: {add}"),
+        })
     }
 
     /// Describes why another voter cannot write its vote store, if that is the case.

@@ -7,7 +7,7 @@
 //! voter and per stream, and [`MAX_PER_TURN`] from the main socket.
 
 use core::future::poll_fn;
-use core::net::SocketAddr;
+use core::net::{IpAddr, SocketAddr};
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
 use ringrift_proto::transport_choice::{StreamId, Transport};
@@ -20,6 +20,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::engine::{Engine, Protocol};
 use crate::net::peer_sockets::PeerSockets;
+use crate::net::probe::Probe;
 use crate::net::streams::{OpenedStream, Streams};
 use crate::net::transport::PeerTransport;
 use crate::net::udp::{Buffer, ErrorClass, Socket, classify};
@@ -37,6 +38,7 @@ pub struct Receiver {
     socket: Arc<Socket>,
     peer_sockets: PeerSockets,
     opened: mpsc::Receiver<OpenedStream>,
+    strangers: mpsc::Receiver<IpAddr>,
     /// Signalled when a stream has opened or has data.
     activity: Arc<Notify>,
     streams: BTreeMap<StreamId, (SocketAddr, mpsc::Receiver<Vec<u8>>)>,
@@ -51,12 +53,13 @@ impl Receiver {
         voters: BTreeMap<NodeId, Vec<SocketAddr>>,
         streams: Streams,
     ) -> Self {
-        let Streams { opened, activity, .. } = streams;
+        let Streams { opened, strangers, activity, .. } = streams;
         let peer_sockets = PeerSockets::new(voters);
         Self {
             socket,
             peer_sockets,
             opened,
+            strangers,
             activity,
             streams: BTreeMap::new(),
             drops_loopback: false,
@@ -133,13 +136,17 @@ impl Receiver {
             self.streams.insert(id, (from, inbox));
         }
 
+        if let Ok(source) = self.strangers.try_recv() {
+            engine.on_stranger(source, None);
+        }
+
         let mut has_more = false;
         self.streams.retain(|&id, (from, inbox)| {
             for _ in 0..MAX_PER_PEER_SOCKET {
                 match inbox.try_recv() {
                     Ok(mut datagram) => {
                         let decoded = engine.decode(&mut datagram, *from, Transport::Stream(id));
-                        if let Ok(envelope) = decoded {
+                        if let Some(envelope) = decoded {
                             batch.push((*from, envelope));
                         }
                     }
@@ -172,14 +179,18 @@ fn read<M: Protocol, C: Clock>(
             Ok((_, from)) if drops_loopback && from.ip().is_loopback() => {}
             Ok((length, from)) => {
                 let datagram = buffer.get_mut(..length).unwrap_or_default();
-                if engine.socket().handle_probe(now, datagram, from) {
+                if let Some((probe, nonce)) = Probe::decode(datagram) {
+                    // An echo would make a member prefer this path to one on which it is heard.
+                    if !engine.ignores(from.ip()) {
+                        engine.socket().handle_probe(now, probe, nonce, from);
+                    }
                     continue;
                 }
 
                 // The engine counts rejected datagrams.
                 let decoded = engine.decode(datagram, from, Transport::Udp);
                 let from = engine.socket().canonical_address(from);
-                if let Ok(envelope) = decoded {
+                if let Some(envelope) = decoded {
                     batch.push((from, envelope));
                 }
             }

@@ -46,6 +46,7 @@ pub(crate) fn info_of(status: &Status) -> NodeInfo {
         history: Default::default(),
         tailscale: Default::default(),
         unreadable: Default::default(),
+        strangers: Default::default(),
         forward_limit: Default::default(),
         token: None,
         read_token: None,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`udp`], [`peer_sockets`] | UDP sockets, with a dedicated receive queue per voter |
 //! | [`transport`], [`streams`] | the TCP fallback for peers that UDP does not reach |
-//! | [`multipath`], `probe` | probes and copies for the hosts that have an address list |
+//! | [`multipath`], [`probe`] | probes and copies for the hosts that have an address list |
 //! | [`encryption`] | gossip keys and datagram encryption |
 //! | [`bind_addr`], [`ports`], [`advertise_addr`] | the addresses that a node binds and advertises |
 //! | [`address_tracker`] | changes of the advertised address |
@@ -22,7 +22,7 @@ pub mod multipath;
 pub mod peer_names;
 pub mod peer_sockets;
 pub mod ports;
-mod probe;
+pub mod probe;
 pub mod resolver;
 pub mod source_pin;
 pub mod streams;

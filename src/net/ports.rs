@@ -9,9 +9,6 @@ use std::io;
 use std::net::{TcpListener, UdpSocket};
 use std::os::fd::AsFd;
 
-use crate::config::is_private;
-use crate::config::local_addrs::source_address;
-
 /// The requested size of the receive and send buffers, in bytes. The kernel may grant less.
 const BUFFER_BYTES: usize = 4 << 20;
 
@@ -140,18 +137,6 @@ pub(super) fn connect_on_same_port(
     Ok(socket.into())
 }
 
-/// Returns the public IP address at which this machine receives datagrams, given its bind address
-/// (`None` for all). Returns `None` on a private network, including behind NAT.
-#[must_use]
-pub fn public_address(bound: Option<IpAddr>) -> Option<IpAddr> {
-    let local_ip = match bound {
-        Some(ip) if !ip.is_unspecified() => ip,
-        // The source address of the default route.
-        _ => source_address(([192, 88, 99, 1], 9).into()).ok()?,
-    };
-    (!is_private(local_ip)).then_some(local_ip)
-}
-
 /// Binds a non-blocking TCP listener.
 ///
 /// # Errors
@@ -267,18 +252,6 @@ mod tests {
         assert_eq!(address_to_bind(ip("100.64.0.1"), Some(ip("10.0.0.1"))), Some(ip("10.0.0.1")));
         assert_eq!(address_to_bind(ip("127.0.0.3"), Some(ip("0.0.0.0"))), Some(ip("0.0.0.0")));
         assert_eq!(address_to_bind(ip("127.0.0.3"), Some(ip("::"))), None);
-    }
-
-    #[test]
-    fn private_addresses_are_not_public() {
-        for private in
-            ["10.1.2.3", "172.16.0.1", "192.168.1.1", "100.64.0.9", "127.0.0.1", "fd7a::1", "::1"]
-        {
-            assert_eq!(public_address(Some(ip(private))), None, "{private}");
-        }
-        for public in ["100.128.0.1", "172.32.0.1", "8.8.8.8", "2001:db8::1"] {
-            assert_eq!(public_address(Some(ip(public))), Some(ip(public)));
-        }
     }
 
     #[test]

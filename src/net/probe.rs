@@ -29,7 +29,7 @@ const IS_STRANDED: u8 = 1 << 3;
 
 /// A probe datagram, apart from its nonce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Probe {
+pub enum Probe {
     Request,
     Echo,
     Answer { flags: u8, tag: Option<[u8; TAG_LEN]> },
@@ -37,7 +37,7 @@ pub(super) enum Probe {
 
 impl Probe {
     /// Returns the probe and its nonce, or `None` for any other datagram.
-    pub(super) fn decode(datagram: &[u8]) -> Option<(Self, u64)> {
+    pub fn decode(datagram: &[u8]) -> Option<(Self, u64)> {
         let [0, kind, rest @ ..] = datagram else { return None };
         let (nonce, rest) = rest.split_first_chunk()?;
         let probe = match (*kind, rest) {
@@ -52,7 +52,7 @@ impl Probe {
         Some((probe, u64::from_be_bytes(*nonce)))
     }
 
-    pub(super) fn encode(self, nonce: u64) -> Vec<u8> {
+    pub fn encode(self, nonce: u64) -> Vec<u8> {
         let kind = match self {
             Self::Request => REQUEST,
             Self::Echo => ECHO,

@@ -183,9 +183,8 @@ impl PeerTransport {
         self.are_tcp_peers_stale = true;
     }
 
-    /// Handles a UDP connectivity probe. Returns false if the datagram is not one.
-    pub fn handle_probe(&mut self, now: Instant, datagram: &[u8], from: SocketAddr) -> bool {
-        let Some((probe, nonce)) = Probe::decode(datagram) else { return false };
+    /// Handles a UDP connectivity probe.
+    pub fn handle_probe(&mut self, now: Instant, probe: Probe, nonce: u64, from: SocketAddr) {
         let host = self.hosts.canonical(from);
 
         if probe != Probe::Request {
@@ -201,7 +200,6 @@ impl PeerTransport {
             // echoes datagrams sent to an unbound port.
             let _lost = self.socket.send(&reply.encode(nonce), from);
         }
-        true
     }
 }
 

@@ -80,6 +80,10 @@ impl Refusal {
 
     pub(super) const UPGRADE_REQUIRED: Self = Self::new(426, "Upgrade Required");
 
+    /// The reply to a keyless gossip stream from a public address that the node was not told about.
+    pub const STRANGER: Self =
+        Self::new(403, "it has no gossip key, and does not list this address");
+
     /// The reply to a request for a port that is not configured.
     pub const NOT_FORWARDED: Self = Self::new(404, "that port is not configured in its `forward`");
 

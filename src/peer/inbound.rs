@@ -31,8 +31,8 @@ pub fn is_peer_request(first_bytes: &[u8]) -> bool {
     })
 }
 
-/// A request that has passed authentication, or needs none: keyless gossip streams are open to
-/// anybody, like the UDP port.
+/// A request that has passed authentication, or needs none: a keyless gossip stream is
+/// judged by its address, like a datagram.
 #[derive(Debug)]
 pub struct Authenticated {
     pub purpose: Purpose,

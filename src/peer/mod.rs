@@ -19,6 +19,7 @@
 //! | `replay` | replay windows, for handshakes and datagrams |
 //! | `dial`, `known_hosts` | TCP connections, directly or through a proxy |
 //! | `other_sources` | repeats a refused read from this machine's other addresses |
+//! | `stream_sources` | recognizes the reads of a member that gossips through a proxy |
 //! | `client`, `endpoint`, `request_first` | the HTTP client |
 //!
 //! # Invariants
@@ -52,10 +53,11 @@ mod revocation;
 mod sealed_json;
 mod secrets;
 pub mod secure_stream;
+mod stream_sources;
 pub mod upgrade;
 
 use arc_swap::ArcSwap;
-use core::net::SocketAddr;
+use core::net::{IpAddr, SocketAddr};
 use core::sync::atomic::{AtomicU64, Ordering};
 use ringrift_proto::node::Status;
 use ringrift_wire::{Key, KeyId, NodeId};
@@ -67,6 +69,7 @@ use crate::config::{Config, PlaintextPolicy};
 use dial::Dialer;
 use replay::ReplayWindows;
 use secrets::Secrets;
+use stream_sources::StreamSources;
 
 pub use channel::{Channel, Protocol};
 pub(crate) use commands::ForwardError;
@@ -90,6 +93,7 @@ pub struct Peers {
     counter: AtomicU64,
     /// One set of windows for each [`Sequence`].
     replay_windows: Mutex<[ReplayWindows; 3]>,
+    stream_sources: StreamSources,
 }
 
 /// A kind of request with its own replay windows.
@@ -122,6 +126,7 @@ impl Peers {
             dialer,
             counter: AtomicU64::default(),
             replay_windows: Mutex::default(),
+            stream_sources: StreamSources::default(),
         }
     }
 
@@ -157,6 +162,29 @@ impl Peers {
         self.dialer.hosts.contains(address)
             || status.voter_set.voters().iter().any(|voter| voter.address == address)
             || status.members.iter().any(|member| member.address == Some(address))
+    }
+
+    /// Returns whether `source` is a stranger's address, from which only a key gives access.
+    #[must_use]
+    pub fn ignores(&self, source: IpAddr) -> bool {
+        self.status.load().source_filter.ignores(source)
+    }
+
+    pub(crate) const fn stream_sources(&self) -> &StreamSources {
+        &self.stream_sources
+    }
+
+    /// Returns whether a member that has no key to identify itself with gossips over a stream from
+    /// `ip`.
+    #[must_use]
+    pub fn has_keyless_member_behind(&self, ip: IpAddr) -> bool {
+        if self.requires_key() {
+            return false;
+        }
+        let carried = self.stream_sources.carried_from(ip);
+        let status = self.status.load();
+        let mut reachable = status.members.iter().filter(|member| member.is_reachable());
+        reachable.any(|member| member.address.is_some_and(|address| carried.contains(&address)))
     }
 
     /// Returns the addresses at which a gossip stream to the host at `address` may be opened.

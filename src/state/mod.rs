@@ -10,6 +10,7 @@ pub mod leader_work;
 pub(crate) mod member_filter;
 pub(crate) mod member_version;
 mod node_info;
+mod rejected;
 pub(crate) mod services;
 pub(crate) mod shadow;
 mod snapshot;
@@ -21,7 +22,6 @@ pub(crate) mod work_run;
 
 pub(crate) use host_metrics::{HostMetrics, HostUsage};
 pub use installation::{DEMO_VARIABLE, Installation};
-pub use node_info::{
-    ActiveKeys, ForwardLimit, NodeInfo, UnreadablePeer, UnreadablePeers, plaintext_warning,
-};
+pub use node_info::{ActiveKeys, ForwardLimit, NodeInfo, plaintext_warning};
+pub use rejected::{Series, UnreadablePeers};
 pub use snapshot::Snapshot;

@@ -11,13 +11,14 @@ use ringrift_client::api::GossipKeys;
 use ringrift_client::api::summary::{LocalFaults, WorkSetup};
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
-use ringrift_wire::{DecodeError, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use ringrift_wire::NodeId;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::Installation;
 use super::history::LocalHistory;
+use super::rejected::{Strangers, UnreadablePeers};
 use super::shadow::Shadow;
 use super::summary::{SummaryFeed, SummaryResponse, stall_report, truncate};
 use crate::config::local_addrs::OwnAddress;
@@ -66,6 +67,8 @@ pub struct NodeInfo {
     pub keys: ArcSwap<ActiveKeys>,
     /// The peers whose gossip cannot be decoded.
     pub unreadable: ArcSwap<UnreadablePeers>,
+    /// The public senders that this node ignores because it has no key.
+    pub strangers: ArcSwap<Strangers>,
     /// When `forward` last reached its connection limit.
     pub forward_limit: ArcSwapOption<ForwardLimit>,
     /// The admin token. Without one, local processes may send commands.
@@ -102,28 +105,6 @@ impl ForwardLimit {
     #[must_use]
     pub fn is_recent(self, now: Instant) -> bool {
         now.since(self.reached_at) < Duration::from_secs(60)
-    }
-}
-
-/// The hosts whose gossip cannot be decoded, for example because of a different key.
-pub type UnreadablePeers = BTreeMap<IpAddr, UnreadablePeer>;
-
-/// A series of datagrams from one host that cannot be decoded.
-#[derive(Clone, Copy, Debug)]
-pub struct UnreadablePeer {
-    /// The error of the latest datagram.
-    pub error: DecodeError,
-    pub first_at: Instant,
-    pub last_at: Instant,
-}
-
-impl UnreadablePeer {
-    /// The silence that ends a series.
-    const TTL: Duration = Duration::from_secs(30);
-
-    #[must_use]
-    pub fn is_recent(&self, now: Instant) -> bool {
-        now.since(self.last_at) < Self::TTL
     }
 }
 

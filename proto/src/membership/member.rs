@@ -152,6 +152,16 @@ impl Member {
         self.health.is_reachable() && !self.address().is_none_or(counts_in_elections)
     }
 
+    /// Returns the addresses that the configuration, the voter set or an operator gives.
+    pub(crate) fn declared_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.addrs.declared_addrs()
+    }
+
+    /// Returns whether the address in use is a declared one.
+    pub(crate) fn is_at_declared_address(&self) -> bool {
+        self.address().is_some_and(|address| self.addrs.is_declared_addr(address))
+    }
+
     /// Returns whether other nodes can learn the member's address from the configuration or the
     /// voter set.
     #[must_use]

@@ -3,7 +3,7 @@
 use ringrift_wire::{Eligibility, NodeId};
 
 use super::status::VoteProblem;
-use super::{Node, RescueStatus};
+use super::{Node, RescueStatus, stranger_warning};
 use crate::election::{BootstrapStatus, ElectionStatus, Ineligible};
 use crate::membership::Member;
 use crate::time::{Instant, format_duration};
@@ -153,7 +153,13 @@ impl Node {
         if let Some(&id) = moved.first()
             && let Some(address) = self.membership.member(id).and_then(Member::address)
         {
-            reason += &format!("; {id} has moved: run `ringrift-p2p voters add {id}={address}`");
+            let add = format!("run `ringrift-p2p voters add {id}={address}`");
+            reason += &match stranger_warning(id.as_str(), address) {
+                Some(warning) if !self.setup().has_key => {
+                    format!("; {warning}. Only if {id} has moved there, {add}")
+                }
+                _ => format!("; {id} has moved: {add}"),
+            };
         }
         Some(reason)
     }

@@ -29,6 +29,8 @@
 //!    only if it can reach the next odd size, because two voters are less available than one.
 //!    A former voter is added alone, unless it shares a voter's zone and would take the cluster
 //!    beyond its configured size.
+//! 9. Without a gossip key, only its address vouches for a node. A listed host is then promoted only
+//!    at a declared address, and any other node only at a private one.
 //!
 //! [`crate::election::safety::voters`] decides which changes are safe. Nothing in this module can
 //! violate that.
@@ -40,6 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::removals::Removals;
 use crate::election::{Election, VoterChange};
 use crate::membership::{Health, Member, Membership};
+use crate::private_ranges::is_private;
 use crate::setup::Setup;
 use crate::time::Instant;
 use crate::transport_choice;
@@ -80,6 +83,7 @@ pub(super) struct Standbys {
     /// The target number of voters. With 0, the cluster keeps the size that it was bootstrapped
     /// with.
     voter_count: u8,
+    has_key: bool,
     /// Configured and former voters, which are added first whenever there are too few voters.
     preferred: BTreeSet<NodeId>,
     /// The number of configured voters.
@@ -102,7 +106,9 @@ impl Standbys {
     pub(super) fn new(params: StandbyParams, setup: &Setup) -> Self {
         let voter_count = setup.voter_count;
         let preferred = setup.initial_voters.clone();
-        Self { params, voter_count, initial_size: preferred.len(), preferred, ..Self::default() }
+        let initial_size = preferred.len();
+        let has_key = setup.has_key;
+        Self { params, voter_count, has_key, initial_size, preferred, ..Self::default() }
     }
 
     /// Handles a new voter set. A node that was dropped automatically gets the next vacancy.
@@ -140,6 +146,26 @@ impl Standbys {
 
     /// Returns the standbys, regardless of their health.
     pub(super) fn candidates<'a>(
+        &'a self,
+        voters: &'a VoterSet,
+        membership: &'a Membership,
+    ) -> impl Iterator<Item = &'a Member> {
+        self.candidates_at_any_address(voters, membership)
+            .filter(|member| !self.has_doubtful_address(member))
+    }
+
+    /// Returns whether a node's address keeps it from being promoted (rule 9).
+    fn has_doubtful_address(&self, member: &Member) -> bool {
+        if self.has_key {
+            return false;
+        }
+        if member.is_configured() {
+            return member.health.is_reachable() && !member.is_at_declared_address();
+        }
+        !member.address().is_some_and(|address| is_private(address.ip()))
+    }
+
+    fn candidates_at_any_address<'a>(
         &'a self,
         voters: &'a VoterSet,
         membership: &'a Membership,
@@ -230,6 +256,7 @@ impl Standbys {
             if !voters.contains(id)
                 && !self.removals.excludes(id)
                 && self.may_invite(id, membership)
+                && membership.member(id).is_some_and(|member| !self.has_doubtful_address(member))
             {
                 returning.push(id);
             }
@@ -339,11 +366,21 @@ impl Standbys {
                 None if self.available_standbys(voters, membership).next().is_some() => {
                     Err("any available standby would give its zone a majority of the voters")
                 }
+                None if self.has_doubtful_standby(voters, membership) => {
+                    Err("there is no gossip key, and no standby responds from an address that the \
+                     configuration gives for it")
+                }
                 None => Err("there is no standby"),
             }
         };
 
         Some(Replacement { old: old.id, plan: by })
+    }
+
+    /// Returns whether only its address keeps a live node from being a standby.
+    fn has_doubtful_standby(&self, voters: &VoterSet, membership: &Membership) -> bool {
+        self.candidates_at_any_address(voters, membership)
+            .any(|member| member.health == Health::Alive && self.has_doubtful_address(member))
     }
 
     /// Returns whether a lost voter is presumed to be partitioned (rule 2).

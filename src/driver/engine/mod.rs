@@ -10,7 +10,7 @@
 //! | `kinds.rs` | classifies datagrams and outputs for ordering |
 //! | `publish.rs` | schedules status snapshots |
 //! | `disk_watchdog.rs` | detects a failed or hung disk |
-//! | `unreadable.rs`, `version_skew.rs` | detect peers with a different key, cluster or release |
+//! | `unreadable.rs`, `version_skew.rs` | detect strangers, and peers with a different key, cluster or release |
 //! | `clock_steps.rs`, `leaderless.rs` | log clock steps and the lack of a leader |
 //!
 //! # Invariants
@@ -40,10 +40,11 @@ mod unreadable;
 mod version_skew;
 
 use arc_swap::ArcSwap;
-use core::net::SocketAddr;
+use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use ringrift_wire::{
     Boot, DecodeError, Envelope, MAX_DATAGRAM, Message, NodeId, encode, encode_as,
+    peek_nonce_and_counter,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -53,8 +54,8 @@ use tokio::sync::{oneshot, watch};
 use tracing::{debug, info, trace, warn};
 
 use super::Error;
-use crate::config::HealthCheck;
 use crate::config::local_addrs::machine_has;
+use crate::config::{HealthCheck, is_private};
 use crate::http;
 use crate::net::check;
 use crate::net::encryption::keyring::Keyring;
@@ -309,19 +310,25 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
 
     /// Decrypts, decodes and counts a datagram. The buffer's contents are unspecified afterwards.
     ///
-    /// # Errors
-    /// The datagram is corrupt or does not belong to this cluster.
+    /// Returns `None` if the datagram is corrupt, does not belong to this cluster, or comes from a
+    /// stranger.
     pub fn decode(
         &mut self,
         datagram: &mut [u8],
         from: SocketAddr,
         path: Transport,
-    ) -> Result<Envelope, DecodeError> {
+    ) -> Option<Envelope> {
         let now = self.clock.now();
         let metrics = &self.handles.metrics;
+        let is_encrypted = peek_nonce_and_counter(datagram).is_some();
         let decoded = self.encryption.decode(datagram, self.sender.cluster_tag);
 
         match &decoded {
+            // A stream was judged when it opened.
+            Ok(envelope) if path == Transport::Udp && !is_encrypted && self.ignores(from.ip()) => {
+                self.on_stranger(from.ip(), Some(envelope.sender));
+                return None;
+            }
             Ok(envelope) => {
                 let kind = envelope.message.kind();
                 metrics.received.count(kind, datagram.len());
@@ -351,7 +358,19 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 debug!(%from, reason = error.as_str(), "datagram rejected");
             }
         }
-        decoded
+        decoded.ok()
+    }
+
+    /// Returns whether `source` is a stranger's address, according to the published status.
+    pub fn ignores(&self, source: IpAddr) -> bool {
+        // Most clusters never need to load the status here.
+        !is_private(source) && self.published_status().source_filter.ignores(source)
+    }
+
+    /// Counts a stranger's datagram, which has its `name`, or its stream.
+    pub fn on_stranger(&mut self, source: IpAddr, name: Option<NodeId>) {
+        self.handles.metrics.rejected.add([Metrics::STRANGER], 1);
+        self.unreadable.on_ignored(&self.handles.info, self.clock.now(), source, name);
     }
 
     /// Handles the completion of a write to the vote store.

@@ -537,14 +537,14 @@ fn only_broken_socket_is_fatal() {
 #[test]
 fn foreign_datagrams_are_rejected() {
     let mut harness = harness(1);
-    assert_eq!(harness.engine.decode(&mut b"noise".to_vec(), peer(), Transport::Udp).ok(), None);
+    assert_eq!(harness.engine.decode(&mut b"noise".to_vec(), peer(), Transport::Udp), None);
     let mut buffer = [0; MAX_DATAGRAM];
     let (_, envelope) = received(ping(1));
     let length = encode(&envelope, CLUSTER + 1, &mut buffer).unwrap();
-    assert_eq!(harness.engine.decode(&mut buffer[..length], peer(), Transport::Udp).ok(), None);
+    assert_eq!(harness.engine.decode(&mut buffer[..length], peer(), Transport::Udp), None);
     let length = encode(&envelope, CLUSTER, &mut buffer).unwrap();
     assert_eq!(
-        harness.engine.decode(&mut buffer[..length], peer(), Transport::Udp).ok(),
+        harness.engine.decode(&mut buffer[..length], peer(), Transport::Udp),
         Some(envelope)
     );
 }
@@ -556,7 +556,7 @@ fn network_check_is_not_an_unreadable_peer() {
     let request =
         check::Datagram { is_reply: false, from: fixtures::id("a"), nonce: 1, request_id: 1 };
     let mut decode = |bytes: &mut [u8]| {
-        assert!(harness.engine.decode(bytes, peer(), Transport::Udp).is_err());
+        assert!(harness.engine.decode(bytes, peer(), Transport::Udp).is_none());
         harness.engine.handles.info.unreadable.load().len()
     };
     assert_eq!(decode(&mut request.encode(check::MIN_LEN)), 0);
@@ -575,10 +575,10 @@ fn key_enforces_encryption_in_both_directions() {
     let mut buffer = [0; MAX_DATAGRAM];
     let (_, envelope) = received(ping(1));
     let length = encode(&envelope, CLUSTER, &mut buffer).unwrap();
-    assert_eq!(harness.engine.decode(&mut { buffer }[..length], peer(), Transport::Udp).ok(), None);
+    assert_eq!(harness.engine.decode(&mut { buffer }[..length], peer(), Transport::Udp), None);
     let length = harness.engine.encryption.encrypt(&mut buffer, length).unwrap();
     assert_eq!(
-        harness.engine.decode(&mut buffer[..length], peer(), Transport::Udp).ok(),
+        harness.engine.decode(&mut buffer[..length], peer(), Transport::Udp),
         Some(envelope)
     );
     harness.socket.sealed.set(true);

@@ -62,6 +62,9 @@ pub(super) struct Caller {
     shares_localhost: bool,
     /// See [`Shared::has_empty_token`].
     has_empty_token: bool,
+    /// Whether a member gossips from the caller's address, as through a proxy. This is looked up
+    /// only for a caller that could not read otherwise.
+    relays_member: bool,
     /// The local user's privilege; `None` until it has been looked up.
     privilege: Option<Privilege>,
 }
@@ -83,6 +86,7 @@ impl Caller {
             token,
             shares_localhost: true,
             has_empty_token: false,
+            relays_member: false,
             privilege: None,
         }
     }
@@ -108,6 +112,11 @@ impl Caller {
             && caller.granted(info, &shared.status.load()) < desired_level
         {
             caller.privilege = Some(user.privilege(group, &client.socket).await);
+        }
+        if let Peer::Tcp(address) = client.peer
+            && caller.granted(info, &shared.status.load()) < Access::Read
+        {
+            caller.relays_member = shared.peers.has_keyless_member_behind(address.ip());
         }
         caller
     }
@@ -157,7 +166,7 @@ impl Caller {
             Peer::Tcp(address) if self.is_loopback() => readers.includes(address.ip()),
             Peer::Tcp(address) => {
                 let ip = address.ip().to_canonical();
-                readers.includes(ip) || is_member(ip, info, status)
+                readers.includes(ip) || self.relays_member || is_member(ip, info, status)
             }
         }
     }

@@ -20,13 +20,15 @@
 //!    the key only with an encrypted confirmation or a valid datagram, and is closed if it does not.
 //! 5. A stream is closed when its key is removed. Its initiator has replaced it by then, because a
 //!    rotation first demotes that key.
+//! 6. A stranger's keyless stream is refused, unless it is confirmed at an address that counts. The
+//!    initiator then goes on to this node's other addresses.
 
 mod connection;
 mod frames;
 mod origin;
 
 use core::future::pending;
-use core::net::SocketAddr;
+use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use ringrift_proto::transport_choice::{self, StreamId};
 use ringrift_wire::Kind;
@@ -77,6 +79,8 @@ pub struct Streams {
     pub dial: mpsc::Sender<SocketAddr>,
     /// Streams that have been opened, by either side.
     pub opened: mpsc::Receiver<OpenedStream>,
+    /// The sources of the streams that have been refused as strangers'.
+    pub strangers: mpsc::Receiver<IpAddr>,
     /// Notified when a stream opens, receives a datagram or closes.
     pub activity: Arc<Notify>,
     /// The thread's runtime, for other connections that must not delay the event loop.
@@ -108,9 +112,10 @@ pub fn spawn(peers: Arc<Peers>, incoming: mpsc::Receiver<Incoming>) -> io::Resul
 
     let (dial, dials) = mpsc::channel::<SocketAddr>(MAX_OPENING);
     let (to_loop, opened) = mpsc::channel(MAX_OPENING);
+    let (stranger_sender, strangers) = mpsc::channel(1);
     let activity = Arc::new(Notify::new());
     let opener = Arc::new(Opener {
-        origins: Arc::new(Origins::new(Arc::clone(&peers))),
+        origins: Arc::new(Origins::new(Arc::clone(&peers), stranger_sender)),
         peers,
         dial: dial.downgrade(),
         opened: to_loop,
@@ -121,7 +126,7 @@ pub fn spawn(peers: Arc<Peers>, incoming: mpsc::Receiver<Incoming>) -> io::Resul
     std::thread::Builder::new()
         .name("streams".to_owned())
         .spawn(move || runtime.block_on(opener.run(dials, incoming)))?;
-    Ok(Streams { dial, opened, activity, runtime: handle })
+    Ok(Streams { dial, opened, strangers, activity, runtime: handle })
 }
 
 impl Opener {
@@ -167,7 +172,7 @@ impl Opener {
                         let _busy = dial.try_send(to);
                     }
                 };
-                alongside(self.carry(channel, Some(from), false), replace).await;
+                alongside(self.carry(channel, Some(from), to.ip(), false), replace).await;
             }
             Ok(Err(error)) => debug!(%to, %error, "cannot open stream"),
             Err(_) => debug!(%to, "timed out opening stream"),
@@ -185,7 +190,9 @@ impl Opener {
         drop(permit);
 
         match accepted {
-            Ok(Ok(Some((channel, from)))) => self.admit(channel, from, &unverified).await,
+            Ok(Ok(Some((channel, from)))) => {
+                self.admit(channel, from, peer.ip(), &unverified).await
+            }
             Ok(Ok(None)) => {}
             Ok(Err(error)) => debug!(%peer, %error, "stream rejected"),
             Err(_) => debug!(%peer, "stream rejected: handshake timed out"),
@@ -193,10 +200,16 @@ impl Opener {
     }
 
     /// Carries an inbound stream, unless it is unverified and there are too many of those.
-    async fn admit(&self, channel: Channel, from: Option<SocketAddr>, unverified: &Semaphore) {
+    async fn admit(
+        &self,
+        channel: Channel,
+        from: Option<SocketAddr>,
+        remote_ip: IpAddr,
+        unverified: &Semaphore,
+    ) {
         let is_authenticated = from.is_some() && channel.protocol() == Protocol::Noise;
         if is_authenticated || self.is_member(from) {
-            return self.carry(channel, from, !is_authenticated).await;
+            return self.carry(channel, from, remote_ip, !is_authenticated).await;
         }
 
         let Ok(permit) = unverified.try_acquire() else { return };
@@ -206,7 +219,7 @@ impl Opener {
             }
             drop(permit);
         };
-        alongside(self.carry(channel, from, true), release_for_member).await;
+        alongside(self.carry(channel, from, remote_ip, true), release_for_member).await;
     }
 
     fn is_member(&self, from: Option<SocketAddr>) -> bool {
@@ -214,11 +227,19 @@ impl Opener {
     }
 
     /// Hands the stream to the event loop, and carries its datagrams until it closes.
-    async fn carry(&self, channel: Channel, from: Option<SocketAddr>, needs_proof: bool) {
+    /// `remote_ip` is the other end of its connection.
+    async fn carry(
+        &self,
+        channel: Channel,
+        from: Option<SocketAddr>,
+        remote_ip: IpAddr,
+        needs_proof: bool,
+    ) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (to_loop, inbox) = mpsc::channel(QUEUE_CAPACITY);
         let (outbox, to_peer) = mpsc::channel(QUEUE_CAPACITY);
         let from = from.unwrap_or_else(|| transport_choice::stream_address(id));
+        let _registration = self.peers.stream_sources().register(id, from, remote_ip);
         if self.opened.send(OpenedStream { id, from, needs_proof, inbox, outbox }).await.is_err() {
             return;
         }

@@ -23,6 +23,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::config::in_tailscale_range;
@@ -41,11 +42,13 @@ pub(super) struct Origins {
     peers: Arc<Peers>,
     /// The nonce and destination of each stream that awaits confirmation.
     opened: Mutex<VecDeque<(u64, SocketAddr)>>,
+    /// Tells the event loop about the strangers that have been refused.
+    strangers: mpsc::Sender<IpAddr>,
 }
 
 impl Origins {
-    pub(super) const fn new(peers: Arc<Peers>) -> Self {
-        Self { peers, opened: Mutex::new(VecDeque::new()) }
+    pub(super) const fn new(peers: Arc<Peers>, strangers: mpsc::Sender<IpAddr>) -> Self {
+        Self { peers, opened: Mutex::new(VecDeque::new()), strangers }
     }
 
     /// Opens a stream to the host that has this address.
@@ -76,17 +79,24 @@ impl Origins {
     }
 
     /// Accepts a stream, and returns it with its confirmed address, if any. Returns `None` after
-    /// responding to a request for confirmation.
+    /// refusing it, or responding to a request for confirmation.
     pub(super) async fn accept(
         &self,
         incoming: Incoming,
     ) -> io::Result<Option<(Channel, Option<SocketAddr>)>> {
         match incoming.request.purpose {
-            Purpose::Gossip { origin: Some(origin) } => {
-                let from = self.confirm(origin, &incoming).await;
+            Purpose::Gossip { origin } => {
+                let from = match origin {
+                    Some(origin) => self.confirm(origin, &incoming).await,
+                    None => None,
+                };
+                if self.is_from_stranger(&incoming, from) {
+                    let _busy = self.strangers.try_send(incoming.source.ip());
+                    incoming.refuse(Refusal::STRANGER).await;
+                    return Ok(None);
+                }
                 Ok(Some((incoming.accept().await?, from)))
             }
-            Purpose::Gossip { origin: None } => Ok(Some((incoming.accept().await?, None))),
             Purpose::ConfirmStream { nonce, to } if self.take_opened(nonce, to) => {
                 incoming.accept().await.map(|_| None)
             }
@@ -95,6 +105,14 @@ impl Origins {
                 Ok(None)
             }
         }
+    }
+
+    /// Returns whether no key vouches for a stream, nor its source, nor the address at which it has
+    /// been `confirmed`.
+    fn is_from_stranger(&self, incoming: &Incoming, confirmed: Option<SocketAddr>) -> bool {
+        incoming.protocol() == Protocol::Keyless
+            && self.peers.ignores(incoming.source.ip())
+            && confirmed.is_none_or(|address| self.peers.ignores(address.ip()))
     }
 
     /// Returns the canonical address of the host that has `address`.

@@ -341,7 +341,7 @@ families! {
     COUNTER ringrift_p2p_received_bytes_total{kind} = |s| &s.metrics.received.bytes,
         "Bytes received in accepted datagrams.";
     COUNTER ringrift_p2p_datagrams_rejected_total{reason} = |s| &s.metrics.rejected,
-        "Datagrams rejected because they were corrupt, undecryptable, from another cluster, or probes of a network check.";
+        "Datagrams rejected because they were corrupt, undecryptable, from another cluster or a stranger, or probes of a network check.";
     COUNTER ringrift_p2p_datagrams_unsent_total = |s| &s.totals.unsent,
         "Datagrams that the kernel refused to send.";
     COUNTER ringrift_p2p_foreign_addresses_total = |s| s.status.counters.foreign_addresses,

@@ -122,6 +122,9 @@ impl Metrics {
     /// The reason for rejecting a probe of `check --net`, which measures delivery by that counter.
     pub const NETWORK_CHECK: &str = "network_check";
 
+    /// The reason for rejecting plaintext from a public address that the node was not told about.
+    pub const STRANGER: &str = "stranger";
+
     /// Creates the metrics of `node`. `log` supplies the count of dropped log lines.
     #[must_use]
     pub fn new(node: NodeId, config: &Config, log: Option<Arc<LogQueue>>) -> Self {
@@ -129,8 +132,8 @@ impl Metrics {
         let transfers = election::LossCause::ALL
             .into_iter()
             .flat_map(|cause| outcomes.map(|outcome| [cause.as_str(), outcome]));
-        let rejections =
-            DecodeError::ALL.map(|error| error.as_str()).into_iter().chain([Self::NETWORK_CHECK]);
+        let errors = DecodeError::ALL.map(|error| error.as_str());
+        let rejections = errors.into_iter().chain([Self::NETWORK_CHECK, Self::STRANGER]);
 
         Self {
             totals: Totals::default(),

@@ -33,6 +33,7 @@ mod operations_guide;
 mod problems;
 mod restarts;
 mod runbook;
+mod strangers;
 mod supervisor;
 mod transfer;
 mod unauthenticated_datagrams;

@@ -48,7 +48,7 @@ fn voter_behind_nat_keeps_vote_after_rebinding() {
 
 #[test]
 fn worker_is_listed_at_its_tailnet_address_while_it_answers_there() {
-    let text = "voters: [a]\nhosts: {a: 203.0.113.1}\nmembership: {open: true}";
+    let text = "voters: [a]\nhosts: {a: 203.0.113.1}\ngossip: {key_file: /k}";
     let mut net = Net::new(config::parse(text).unwrap().config, 1);
     let [router, tailnet] = ["203.0.113.9:40000", "100.64.0.9:8770"].map(addr);
     let voter = net.start_advertising("a", addr("203.0.113.1:8770"), addr("100.64.0.1:8770"), None);

@@ -172,6 +172,7 @@ pub(crate) fn idle_node_info(
         tailscale: Default::default(),
         keys: Default::default(),
         unreadable: Default::default(),
+        strangers: Default::default(),
         forward_limit: Default::default(),
         tcp_peers: Default::default(),
         supervisor_pid: None,

@@ -121,7 +121,6 @@ impl Cluster {
                 if let Some(envelope) = host
                     .engine
                     .decode(&mut buffer[..length], from, Transport::Udp)
-                    .ok()
                     .filter(|_| !host.is_suspended)
                 {
                     host.engine.on_datagrams(&mut vec![(from, envelope)]);

@@ -1,0 +1,144 @@
+//! Senders and standbys at addresses that a cluster without a key was not told about.
+
+use ringrift_p2p::internals::config;
+use ringrift_proto::election::VoterChange;
+use ringrift_proto::node::{Command, Input};
+
+use super::net::{Net, SECOND, addr, id};
+
+const TIMINGS: &str = "election: {heartbeat_interval: 1s, lease: 4s, peer_timeout: 10s}
+voters_replace_after: 20s
+allow_public_plaintext: true";
+
+/// Starts three voters in the /24 `subnet`, and returns their leader. `extra` follows their entries
+/// under `hosts`.
+fn cluster(subnet: &str, extra: &str) -> (Net, usize) {
+    let hosts: String = (1..=3).map(|n| format!("  v{n}: {subnet}.{n}\n")).collect();
+    let text = format!("voters: [v1, v2, v3]\n{TIMINGS}\nhosts:\n{hosts}{extra}");
+    let mut net = Net::new(config::parse(&text).unwrap().config, 1);
+    for n in 1..=3 {
+        net.start(&format!("v{n}"), addr(&format!("{subnet}.{n}:8770")), None);
+    }
+    let leader = net.wait_for_leader();
+    (net, leader)
+}
+
+fn is_alive(net: &Net, observer: usize, name: &str) -> bool {
+    let status = net.node(observer).status(net.now);
+    status.member(id(name)).is_some_and(|member| member.is_reachable())
+}
+
+fn is_voter(net: &Net, leader: usize, name: &str) -> bool {
+    net.node(leader).core().voters().contains(id(name))
+}
+
+#[test]
+fn private_node_ignores_only_undeclared_public_senders() {
+    let hosts = "  listed: 198.51.100.4\n  two: {address: [10.0.0.5, 198.51.100.5]}\n  \
+                 named: named.example\n";
+    let (mut net, leader) = cluster("10.0.0", hosts);
+    let addresses = vec![addr("198.51.100.6:8770")];
+    net.input(leader, Input::Resolved { peer: id("named"), addresses });
+
+    let filter = net.node(leader).source_filter();
+    for source in ["192.168.1.1", "fd7a::9", "::ffff:198.51.100.4", "198.51.100.5", "198.51.100.6"]
+    {
+        assert!(!filter.ignores(source.parse().unwrap()), "{source}");
+    }
+    for source in ["203.0.113.9", "::ffff:203.0.113.9", "2001:db8::9"] {
+        assert!(filter.ignores(source.parse().unwrap()), "{source}");
+    }
+}
+
+#[test]
+fn operator_admits_a_public_address() {
+    let (mut net, leader) = cluster("10.0.0", "  d: 10.0.0.4\n");
+    let address = addr("203.0.113.4:8770");
+    net.start("d", address, None);
+    net.run(SECOND * 20);
+    assert!(!is_alive(&net, leader, "d"));
+
+    let change = VoterChange::Add(id("d"));
+    net.command(leader, Command::ChangeVoters { change, address: Some(address), if_version: None });
+    net.run(SECOND * 40);
+    assert!(is_voter(&net, leader, "d"));
+    assert!((0..3).all(|voter| is_alive(&net, voter, "d")));
+}
+
+#[test]
+fn node_without_an_address_ignores_strangers() {
+    let (mut net, _) = cluster("10.0.0", "membership.open: true\n");
+    let late = net.start_advertising("late", addr("10.0.0.9:8770"), addr("0.0.0.0:8770"), None);
+    assert!(net.node(late).source_filter().ignores("203.0.113.9".parse().unwrap()));
+}
+
+#[test]
+fn workers_of_a_public_cluster_see_each_other_through_nat() {
+    let (mut net, _) = cluster("198.51.100", "membership.open: true\n");
+    let [one, two] =
+        [("w1", "203.0.113.1:8770"), ("w2", "203.0.113.2:8770")].map(|(name, public)| {
+            net.start_advertising(name, addr(public), addr("10.0.0.9:8770"), None)
+        });
+    net.run(SECOND * 20);
+    assert!(is_alive(&net, one, "w2") && is_alive(&net, two, "w1"));
+}
+
+#[test]
+fn standby_is_promoted_only_at_an_address_that_vouches_for_it() {
+    const OPEN: &str = "membership.open: true\nstandbys: all\n";
+    let with_key = format!("{OPEN}gossip.key_file: /k\n");
+    for (subnet, extra, address, is_promoted) in [
+        ("10.0.0", "  d: 10.0.0.4\n", "10.0.0.4", true),
+        ("10.0.0", "  d: 10.0.0.4\n", "10.0.0.44", false),
+        ("10.0.0", OPEN, "10.0.0.44", true),
+        ("198.51.100", "  d: 198.51.100.4\n", "198.51.100.4", true),
+        ("198.51.100", "  d: 198.51.100.4\n", "203.0.113.4", false),
+        ("198.51.100", OPEN, "203.0.113.4", false),
+        ("198.51.100", &with_key, "203.0.113.4", true),
+    ] {
+        let (mut net, leader) = cluster(subnet, extra);
+        net.start("d", addr(&format!("{address}:8770")), None);
+        net.run(SECOND * 15);
+        assert!(is_alive(&net, leader, "d"), "{extra} at {address}");
+
+        net.kill((leader + 1) % 3);
+        net.run(SECOND * 60);
+        assert_eq!(is_voter(&net, leader, "d"), is_promoted, "{extra} at {address}");
+        if !is_promoted {
+            let status = net.node(leader).status(net.now);
+            assert_eq!(status.standbys, [], "no advice may name it");
+            assert!(status.replacement.unwrap().plan.unwrap_err().contains("gossip key"));
+        }
+    }
+}
+
+#[test]
+fn voter_that_was_missing_at_bootstrap_is_added_only_at_its_address() {
+    for (address, is_added) in [("10.0.0.3:8770", true), ("10.0.0.33:8770", false)] {
+        let hosts = "hosts: {v1: 10.0.0.1, v2: 10.0.0.2, v3: 10.0.0.3}";
+        let text = format!("voters: [v1, v2, v3]\n{TIMINGS}\n{hosts}");
+        let mut net = Net::new(config::parse(&text).unwrap().config, 1);
+        let first = net.start("v1", addr("10.0.0.1:8770"), None);
+        net.start("v2", addr("10.0.0.2:8770"), None);
+        net.run(SECOND * 5);
+        net.command(first, Command::StartWithout { missing: vec![id("v3")] });
+        let leader = net.wait_for_leader();
+
+        net.start("v3", addr(address), None);
+        net.run(SECOND * 40);
+        assert!(is_alive(&net, leader, "v3"));
+        assert_eq!(is_voter(&net, leader, "v3"), is_added, "{address}");
+    }
+}
+
+#[test]
+fn lack_of_a_quorum_does_not_vouch_for_a_public_address() {
+    let (mut net, _) = cluster("198.51.100", "");
+    net.kill(1);
+    net.kill(2);
+    net.start("v3", addr("203.0.113.3:8770"), None);
+    net.run(SECOND * 30);
+    let reason = net.node(0).status(net.now).no_leader_reason;
+    assert!(reason.contains("voters add v3=203.0.113.3:8770"), "{reason}");
+    assert!(reason.contains("any machine can call itself v3"), "{reason}");
+}
