@@ -51,10 +51,27 @@ pub struct UnknownListener {
     owner: Option<u32>,
 }
 
+impl UnknownListener {
+    /// Returns the value that `error` was converted from, if any.
+    pub(crate) fn of(error: &io::Error) -> Option<Self> {
+        error.get_ref()?.downcast_ref().copied()
+    }
+
+    /// Returns whether the owner is outside the caller's user namespace, which no retry changes.
+    pub(crate) fn is_unmapped(self) -> bool {
+        self.owner.is_some_and(|uid| !identifies_user(uid))
+    }
+}
+
 impl fmt::Display for UnknownListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the token was not sent, because ")?;
         match self.owner {
+            Some(_) if self.is_unmapped() => f.write_str(
+                "this process has a user namespace that hides the owner of the listener, as with \
+                 systemd's `PrivateUsers=`; remove that setting, or use `--node ADDRESS` with the \
+                 node's own address instead of localhost",
+            ),
             Some(uid) => write!(
                 f,
                 "the listener belongs to user {uid}; if that user runs the node, set \
@@ -114,8 +131,7 @@ pub async fn connect<E>(
 }
 
 fn check(owner: Option<u32>) -> Option<UnknownListener> {
-    let owner = owner.filter(|&uid| identifies_user(uid));
-    if owner.is_some_and(may_run_node) {
+    if owner.is_some_and(|uid| identifies_user(uid) && may_run_node(uid)) {
         return None;
     }
     Some(UnknownListener { owner })

@@ -183,7 +183,7 @@ impl Problems<'_> {
             );
             let unit = format!("ringrift-lock@{lock}.service");
             let fix = format!(
-                "Start it there: `sudo systemctl start {unit}`. If it exits again, see `sudo \
+                "Start it there: `sudo systemctl restart {unit}`. If it exits again, see `sudo \
                  journalctl -u {unit}`. If it is retired: `sudo systemctl disable {unit}`"
             );
             self.add(Kind::ServiceDown, text, fix);
@@ -259,7 +259,7 @@ impl Problems<'_> {
         let fix = match next {
             None => format!(
                 "Run the same lock command on another machine. Where it is already installed: \
-                 `sudo systemctl start ringrift-lock@{lock}.service`"
+                 `sudo systemctl restart ringrift-lock@{lock}.service`"
             ),
             Some(next) if is_healthy_name(&next.health) => {
                 "Start or resume the other voters, or add one if there are fewer than three. To \

@@ -1,12 +1,15 @@
 //! Waits for the lock, with or without a command.
 
+use core::pin::pin;
 use core::time::Duration;
 use nix::sys::signal::Signal;
 use ringrift_client::session::{AcquireError, Acquired, Limits, Session, Waiting};
+use std::env;
+use tokio::sync::Notify;
 
 use super::candidate::Event;
 use super::driver::Driver;
-use super::outcome::{not_acquired, request_failure};
+use super::outcome::{held_by_caller, not_acquired, request_failure};
 use super::watchdog::signals::SignalQueue;
 use crate::exit::Failure;
 
@@ -40,15 +43,10 @@ pub(super) async fn acquire(
         driver.report_to(session);
     }
 
-    let wait = async {
-        driver.run_until_ready().await;
-        driver.handle(Event::Waiting);
-        driver.run_during(session.acquire(limits, on_wait)).await
-    };
     let result = tokio::select! {
         biased;
-        signal = termination(signals) => Err(signal),
-        result = wait => Ok(result),
+        signal = termination(signals) => Err(Aborted::Signalled(signal)),
+        result = wait(session, limits, driver, on_wait) => result,
     };
 
     if let Ok(Ok(Acquired::Held(grant))) = &result {
@@ -72,12 +70,55 @@ pub(super) async fn acquire(
             }
             reason
         }
-        Err(signal) => {
+        Err(aborted) => {
             driver.run_during(session.cancel()).await;
-            return Err(Aborted::Signalled(signal));
+            return Err(aborted);
         }
     };
     Err(Aborted::Failed(not_acquired(session.config(), &reason, has_command)))
+}
+
+/// Runs the acquisition, unless it turns out that this process is part of the holder's command.
+async fn wait(
+    session: &mut Session,
+    limits: Limits,
+    driver: &mut Driver<'_>,
+    mut on_wait: impl FnMut(&Waiting),
+) -> Result<Result<Acquired, AcquireError>, Aborted> {
+    driver.run_until_ready().await;
+    driver.handle(Event::Waiting);
+
+    let name = session.config().name.clone();
+    let inherited_token = inherited_token(&name);
+    let is_nested = Notify::new();
+    let node = driver.node();
+    let mut acquisition = pin!(session.acquire(limits, |waiting| {
+        if inherited_token.is_some() && waiting.holder_token == inherited_token {
+            return is_nested.notify_one();
+        }
+        node.observe(waiting);
+        on_wait(waiting);
+    }));
+
+    let mut contact = node.subscribe();
+    loop {
+        tokio::select! {
+            biased;
+            () = is_nested.notified() => return Err(Aborted::Failed(held_by_caller(&name))),
+            result = driver.run_during(&mut acquisition) => return Ok(result),
+            Ok(()) = contact.changed() => {}
+        }
+        driver.show_waiting();
+    }
+}
+
+/// Returns the token with which an enclosing `lock` or `once` has held the lock `name`. It may have
+/// released the lock since, and its health check and notifications get only the name.
+fn inherited_token(name: &str) -> Option<u64> {
+    if env::var("RINGRIFT_LOCK").ok()? != name {
+        return None;
+    }
+    env::var("RINGRIFT_TOKEN").ok()?.parse().ok()
 }
 
 /// Waits for a termination signal. Others are dropped, because there is no command to pass them to

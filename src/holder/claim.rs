@@ -8,6 +8,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::sleep;
 
 use super::candidate::Event;
+use super::node::NodeTracker;
 use super::notify::fetch_node_id;
 use super::task::Task;
 use crate::process::timed_command::TimedCommand;
@@ -17,6 +18,7 @@ const NODE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Performs the candidate's actions for the claim, one at a time.
 pub(super) struct ClaimRunner<'a> {
     config: &'a Config,
+    node: &'a NodeTracker,
     /// The shell code.
     code: &'a str,
     /// The command of this tenure, except while `task` has it.
@@ -28,16 +30,16 @@ pub(super) struct ClaimRunner<'a> {
 }
 
 impl<'a> ClaimRunner<'a> {
-    pub(super) fn new(config: &'a Config, code: &'a str) -> Self {
-        Self { config, code, command: None, task: Task::default(), stop: None }
+    pub(super) fn new(config: &'a Config, node: &'a NodeTracker, code: &'a str) -> Self {
+        Self { config, node, code, command: None, task: Task::default(), stop: None }
     }
 
     pub(super) fn prepare(&mut self, token: u64, time_limit: Duration) {
-        let Self { config, code, .. } = *self;
+        let Self { config, node, code, .. } = *self;
         let stopped = self.stop_signal();
         self.task.start(async move {
             tokio::select! {
-                command = build(config, code, token, time_limit) => Some((command, Event::ClaimPrepared)),
+                command = build(config, node, code, token, time_limit) => Some((command, Event::ClaimPrepared)),
                 _ = stopped => None,
             }
         });
@@ -80,9 +82,15 @@ impl<'a> ClaimRunner<'a> {
 }
 
 /// Builds the command once the node has told its name. A node that stays down ends the tenure.
-async fn build(config: &Config, code: &str, token: u64, time_limit: Duration) -> TimedCommand {
+async fn build(
+    config: &Config,
+    node: &NodeTracker,
+    code: &str,
+    token: u64,
+    time_limit: Duration,
+) -> TimedCommand {
     let node_id = loop {
-        match fetch_node_id(&config.node).await {
+        match fetch_node_id(&node.address()).await {
             Some(node_id) => break node_id,
             None => sleep(NODE_RETRY_DELAY).await,
         }

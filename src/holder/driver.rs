@@ -16,6 +16,7 @@ use super::addresses::{first_of, ips_of};
 use super::candidate::{Action, Candidate, End, Event, Notice, Parts};
 use super::claim::ClaimRunner;
 use super::monitor::{AddressMonitor, probe};
+use super::node::NodeTracker;
 use super::relay;
 use super::task::Task;
 use super::watchdog::STOP_GRACE;
@@ -29,6 +30,7 @@ use crate::terminal::text::sanitize;
 /// A candidate and its inputs, which make progress only while [`Driver::step`] is polled.
 pub(super) struct Driver<'a> {
     config: &'a Config,
+    node: &'a NodeTracker,
     candidate: Candidate,
     timer: Timer,
     check: Option<&'a ServiceCheck>,
@@ -49,11 +51,16 @@ pub(super) struct Driver<'a> {
 
 impl<'a> Driver<'a> {
     /// Starts a helper for each address. A lock that is not a service has nothing to start.
-    pub(super) async fn start(config: &'a Config, options: &'a Options) -> Result<Self, Failure> {
-        let addresses = AddressMonitor::start(ips_of(config)).await?;
+    pub(super) async fn start(
+        config: &'a Config,
+        options: &'a Options,
+        node: &'a NodeTracker,
+    ) -> Result<Self, Failure> {
+        let addresses = AddressMonitor::start(ips_of(config), &config.node).await?;
         let (publisher, results) = mpsc::unbounded_channel();
         let mut driver = Self {
             config,
+            node,
             candidate: Candidate::new(parts(config, options)),
             timer: Timer::new()?,
             check: options.check.as_ref(),
@@ -61,7 +68,7 @@ impl<'a> Driver<'a> {
             probes: Task::default(),
             publisher,
             results,
-            claim: ClaimRunner::new(config, options.claim.as_deref().unwrap_or_default()),
+            claim: ClaimRunner::new(config, node, options.claim.as_deref().unwrap_or_default()),
             addresses,
             report: watch::Sender::default(),
             end: None,
@@ -76,6 +83,10 @@ impl<'a> Driver<'a> {
         driver.handle(Event::AddressProblem(driver.addresses.problem()));
         driver.show_status();
         Ok(driver)
+    }
+
+    pub(super) const fn node(&self) -> &'a NodeTracker {
+        self.node
     }
 
     pub(super) const fn report(&self) -> &CandidateReport {
@@ -188,6 +199,9 @@ impl<'a> Driver<'a> {
 
     pub(super) fn show_waiting(&mut self) {
         self.activity = format!("waiting for {}", self.config.name);
+        if self.node.is_unreachable() {
+            self.activity += &format!("; the node at {} is unreachable", self.node.address());
+        }
         self.show_status();
     }
 

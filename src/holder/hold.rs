@@ -43,7 +43,7 @@ pub(super) async fn run(
     let name = &config.name;
     let mut limits = limits(wait);
     loop {
-        let mut session = Session::new(config.clone())?;
+        let mut session = driver.node().new_session(config)?;
         session.request_short_ttl();
         let grant = match acquire(&mut session, limits, driver, signals, log_waits(name)).await {
             Ok(Acquired::Held(grant)) => grant,

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `run.rs` | the entry point; runs a command under the lock |
 //! | `acquire.rs` | waits for the lock |
+//! | `node.rs` | finds the node again if its port changes |
 //! | `relay.rs` | starts the watchdog, and relays signals to it |
 //! | `watchdog/` | the parent process of the command, which enforces the lock's deadline |
 //! | `hold.rs` | holds a lock without a command |
@@ -27,6 +28,7 @@ mod driver;
 mod history;
 mod hold;
 mod monitor;
+mod node;
 mod notify;
 mod outcome;
 mod relay;
@@ -36,4 +38,5 @@ mod task;
 mod wait_display;
 pub mod watchdog;
 
+pub use node::FindNode;
 pub use run::{Options, run};

@@ -5,16 +5,20 @@ use core::convert::Infallible;
 use core::future::pending;
 use core::net::IpAddr;
 use core::time::Duration;
+use ringrift_client::api::StatusResponse;
 use ringrift_p2p_address::{Problem, Refusal};
 use ringrift_proto::rng::Rng;
+use serde::Deserialize as _;
 use std::io;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::addresses::first_of;
+use super::node::fetch_status;
 use crate::exit::Failure;
 use crate::process::virtual_ip::{self, Helper};
 use crate::system::entropy::random_u64;
+use crate::terminal::text::sanitize;
 
 /// A waiter asks for each address at this interval, plus a random part of [`REACH_JITTER`].
 const REACH_INTERVAL: Duration = Duration::from_millis(4_500);
@@ -24,10 +28,10 @@ const REACH_JITTER: Duration = Duration::from_secs(1);
 pub(super) struct AddressMonitor(Vec<Address>);
 
 impl AddressMonitor {
-    pub(super) async fn start(ips: &[IpAddr]) -> Result<Self, Failure> {
+    pub(super) async fn start(ips: &[IpAddr], node: &str) -> Result<Self, Failure> {
         let mut addresses = Vec::new();
         for &ip in ips {
-            addresses.push(Address::start(ip).await?);
+            addresses.push(Address::start(ip, node).await?);
         }
         Ok(Self(addresses))
     }
@@ -55,7 +59,7 @@ struct Address {
 }
 
 impl Address {
-    async fn start(ip: IpAddr) -> Result<Self, Failure> {
+    async fn start(ip: IpAddr, node: &str) -> Result<Self, Failure> {
         let helper = Helper::spawn(ip).map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied => Failure::usage(error.to_string()),
             _ => Failure::unavailable(error.to_string()),
@@ -63,14 +67,9 @@ impl Address {
 
         let problem = virtual_ip::monitor(ip).await;
         // The helper has already removed what an earlier one may have left behind.
-        match problem.borrow().as_ref().map(|problem| &problem.refusal) {
-            Some(Refusal::AlreadyAssigned(_)) => {
-                return Err(Failure::usage(format!(
-                    "{ip} is already assigned to this machine, so it cannot move: choose an unused \
-                     address, or stop whatever assigned it, such as keepalived, and remove it with \
-                     `ip address del`"
-                )));
-            }
+        let refusal = problem.borrow().as_ref().map(|problem| problem.refusal.clone());
+        match refusal {
+            Some(Refusal::AlreadyAssigned(_)) => return Err(already_assigned(ip, node).await),
             Some(refusal @ Refusal::Broadcast(_)) => {
                 return Err(Failure::usage(refusal.to_string()));
             }
@@ -79,6 +78,27 @@ impl Address {
 
         Ok(Self { problem, _helper: helper })
     }
+}
+
+/// Explains the refusal of an address that the machine has. Removing the node's own would cut it off.
+async fn already_assigned(ip: IpAddr, node: &str) -> Failure {
+    let status =
+        fetch_status(node).await.and_then(|status| StatusResponse::deserialize(status).ok());
+    if let Some(status) = status
+        && status.network.advertise_host.parse() == Ok(ip)
+    {
+        return Failure::usage(format!(
+            "{ip} is the address of this machine's node, {}, so it cannot move: choose an unused \
+             address in the same subnet",
+            sanitize(&status.node_id)
+        ));
+    }
+
+    Failure::usage(format!(
+        "{ip} is already assigned to this machine, so it cannot move: choose an unused address. Only \
+         if it is a virtual IP already, stop whatever assigned it, such as keepalived, and remove it \
+         with `ip address del`"
+    ))
 }
 
 /// Probes an address until this future is dropped, and passes on whether each probe was missed.

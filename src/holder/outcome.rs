@@ -84,6 +84,13 @@ pub(super) fn not_acquired(config: &Config, reason: &str, has_command: bool) -> 
     Failure::refused(format!("cannot acquire {}: {}{consequence}", config.name, sanitize(reason)))
 }
 
+pub(super) fn held_by_caller(name: &str) -> Failure {
+    Failure::usage(format!(
+        "cannot acquire {name}: this is part of the command that holds it, so it would wait for \
+         itself. Remove the inner `lock` or `once`, or give it another name"
+    ))
+}
+
 pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, Failure> {
     let name = &config.name;
     let within = config.job.map_or(Duration::ZERO, |job| job.within);

@@ -3,11 +3,12 @@
 use core::time::Duration;
 use nix::sys::signal::Signal;
 use ringrift_client::api::ErrorCode;
-use ringrift_client::session::{Acquired, Config, Grant, Session, Waiting};
+use ringrift_client::session::{Acquired, Config, Grant, Waiting};
 use std::ffi::OsString;
 
 use super::acquire::{Aborted, acquire, limits};
 use super::driver::Driver;
+use super::node::{FindNode, NodeTracker};
 use super::notify::Notifier;
 use super::outcome::{exit_for_ending, exit_for_signal, note, skipped};
 use super::relay::{self, Launch, RELAYED, SpareWatchdog};
@@ -38,6 +39,7 @@ pub struct Options {
     pub claim_timeout: Duration,
     /// The shell code of `--notify`.
     pub notify: Option<String>,
+    pub find_node: FindNode,
 }
 
 /// Acquires the lock, and holds it until the command has exited or, without a command, until a
@@ -53,7 +55,8 @@ pub fn run(config: &Config, options: &Options) -> Result<Exit, Failure> {
         } else {
             None
         };
-        let mut driver = Driver::start(config, options).await?;
+        let node = NodeTracker::new(config, options.find_node.clone());
+        let mut driver = Driver::start(config, options, &node).await?;
 
         let work = async {
             if options.command.is_empty() {
@@ -68,6 +71,7 @@ pub fn run(config: &Config, options: &Options) -> Result<Exit, Failure> {
         };
         tokio::select! {
             result = work => result,
+            never = node.track() => match never {},
             never = short_ttl::warn(config) => match never {},
         }
     })?
@@ -102,7 +106,7 @@ async fn run_command(
     signals: &SignalQueue,
 ) -> Result<Option<Exit>, Failure> {
     let wait = options.wait;
-    let mut session = Session::new(config.clone())?;
+    let mut session = driver.node().new_session(config)?;
     let mut spare = None;
     let on_wait = {
         // The closure owns the display, so that its line is erased as soon as the wait ends.
@@ -117,7 +121,11 @@ async fn run_command(
         }
     };
 
-    match acquire(&mut session, limits(wait), driver, signals, on_wait).await {
+    let result = acquire(&mut session, limits(wait), driver, signals, on_wait).await;
+    // The node may have moved during the wait.
+    let config = &session.config().clone();
+
+    match result {
         Ok(Acquired::Held(Grant { token, .. })) => {
             let launch = Launch {
                 command: options.command.clone(),

@@ -10,7 +10,7 @@ use crate::terminal::Progress;
 use crate::terminal::text::sanitize;
 
 /// How long `once` waits for the lock before it warns. Time spent waiting for the same run on
-/// another machine does not count.
+/// another machine does not count. `lock` warns only if its node is unreachable for this long.
 const LONG_WAIT: Duration = Duration::from_secs(60);
 
 /// Tells the user why the lock has not been acquired yet: always on a terminal, elsewhere only if
@@ -20,8 +20,9 @@ pub(super) struct WaitDisplay {
     /// The value of `once --within`, or `None` for `lock`.
     within: Option<Duration>,
     progress: Option<(String, Progress)>,
-    /// When the lock was last seen held by the run that this invocation belongs to.
+    /// When the wait was last seen to be a normal one.
     normal_wait_until: Duration,
+    is_node_unreachable: bool,
     has_warned: bool,
 }
 
@@ -32,6 +33,7 @@ impl WaitDisplay {
             within: config.job.map(|job| job.within),
             progress: None,
             normal_wait_until: Duration::ZERO,
+            is_node_unreachable: false,
             has_warned: false,
         }
     }
@@ -61,10 +63,20 @@ impl WaitDisplay {
             return Some(String::new());
         }
 
+        // A long poll fails only when it ends, so the outage has not lasted since the previous reply.
+        let was_node_unreachable =
+            core::mem::replace(&mut self.is_node_unreachable, waiting.is_node_unreachable);
+
         // Waiting for the current run is normal however long it takes. A holder that acquired the
         // lock before the `--within` window is an earlier run that may be stuck.
-        let window = waiting.waited.saturating_add(self.within?);
-        if waiting.held_for.is_some_and(|held_for| held_for <= window) {
+        let is_normal = match self.within {
+            Some(within) => {
+                let window = waiting.waited.saturating_add(within);
+                waiting.held_for.is_some_and(|held_for| held_for <= window)
+            }
+            None => !(was_node_unreachable && waiting.is_node_unreachable),
+        };
+        if is_normal {
             self.normal_wait_until = waiting.waited;
         }
         if waiting.waited < self.normal_wait_until + LONG_WAIT {
@@ -90,6 +102,7 @@ mod tests {
             within: within.map(Duration::from_secs),
             progress: None,
             normal_wait_until: Duration::ZERO,
+            is_node_unreachable: false,
             has_warned: false,
         };
         replies.iter().any(|&(waited, held_for)| {
@@ -107,5 +120,18 @@ mod tests {
         assert!(warns(Some(30), &[(0, Some(86_400)), (60, Some(86_460))]), "yesterday's run hangs");
         assert!(warns(Some(30), &[(0, Some(2)), (60, Some(62)), (125, None)]), "no leader");
         assert!(!warns(None, &[(0, Some(86_400)), (600, None)]), "a lock waits indefinitely");
+    }
+
+    #[test]
+    fn lock_reports_a_node_that_stays_unreachable() {
+        let config = serde_json::json!({"node": "", "name": "web", "rank": 0});
+        let mut display = WaitDisplay::new(&serde_json::from_value(config).unwrap());
+        for (waited, is_node_unreachable, warns) in
+            [(0, false, false), (600, true, false), (659, true, false), (660, true, true)]
+        {
+            let waited = Duration::from_secs(waited);
+            let waiting = Waiting { waited, is_node_unreachable, ..Waiting::default() };
+            assert_eq!(display.warning(&waiting).is_some(), warns, "{waited:?}");
+        }
     }
 }

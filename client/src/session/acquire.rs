@@ -8,7 +8,9 @@ use super::{
 };
 use crate::api::{ErrorCode, Health, LockRequest, LockResponse, LockState};
 use crate::attempt::Attempt;
+use crate::connection::Error;
 use crate::leadership::boot_clock;
+use crate::listener::UnknownListener;
 
 const LONG_POLL: Duration = Duration::from_secs(60);
 
@@ -64,6 +66,10 @@ pub struct Waiting {
     pub code: Option<String>,
     /// How long the current holder has had the lock, if there is one.
     pub held_for: Option<Duration>,
+    /// That holder's fencing token.
+    pub holder_token: Option<u64>,
+    /// Whether the request has found no node at the node's address.
+    pub is_node_unreachable: bool,
     /// The time since the acquisition began.
     pub waited: Duration,
 }
@@ -102,6 +108,9 @@ impl Acquisition {
             return true;
         }
         match error {
+            RequestError::Connection(Error::Connect(cause)) if !self.has_replied => {
+                UnknownListener::of(cause).is_some_and(UnknownListener::is_unmapped)
+            }
             RequestError::Connection(_) | RequestError::Timeout(_) => false,
             RequestError::Rejected(status, _) => !matches!(status, 408 | 429 | 500..),
             // A server that has never sent a valid reply is probably not a node.
@@ -185,7 +194,12 @@ impl Session {
                 Err(error) if acquisition.is_fatal(&error) => {
                     return Err(AcquireError::Request(error));
                 }
-                Err(error) => Step::Retry(acquisition.retry(error.to_string())),
+                Err(error) => {
+                    let mut retry = acquisition.retry(error.to_string());
+                    retry.waiting.is_node_unreachable =
+                        matches!(error, RequestError::Connection(_) | RequestError::Malformed(_));
+                    Step::Retry(retry)
+                }
             };
 
             let retry = match step {
@@ -298,6 +312,7 @@ impl Session {
         let mut retry = acquisition.retry(reason);
         retry.is_undecided = is_undecided(&response);
         retry.waiting.held_for = duration(response.since_seconds);
+        retry.waiting.holder_token = response.token;
         retry.waiting.code = response.error_code;
         if !acquisition.long_poll {
             // Join the leader's queue without delay.

@@ -184,6 +184,8 @@ pub struct Session {
     grant: Option<Grant>,
     acquired_at: Duration,
     connection: Option<Connection>,
+    /// See [`Session::follow_node`].
+    node: Option<watch::Receiver<String>>,
     reporter: Reporter,
     late_grants: LateGrants,
 }
@@ -202,6 +204,7 @@ impl Session {
             grant: None,
             acquired_at: Duration::ZERO,
             connection: None,
+            node: None,
             reporter: Reporter::default(),
             late_grants: LateGrants::default(),
         })
@@ -238,9 +241,15 @@ impl Session {
             grant,
             acquired_at,
             connection: None,
+            node: None,
             reporter: Reporter::default(),
             late_grants: LateGrants::default(),
         }
+    }
+
+    /// Opens each new connection to the latest value of `node`, which replaces [`Config::node`].
+    pub fn follow_node(&mut self, node: watch::Receiver<String>) {
+        self.node = Some(node);
     }
 
     /// Sends the latest value of `report` with each request from now on. A change of the health, the
@@ -358,6 +367,12 @@ impl Session {
     /// Posts `body` over the idle connection or a new one. Returns that connection with the
     /// response's status and body, so that only a valid response leads to its reuse.
     async fn post(&mut self, body: String) -> Result<(Connection, u16, Bytes), Error> {
+        if self.connection.is_none()
+            && let Some(node) = &self.node
+        {
+            self.config.node.clone_from(&node.borrow());
+        }
+
         let Config { node, name, admin_token, .. } = &self.config;
         let mut connection = match self.connection.take() {
             Some(connection) => connection,

@@ -9,6 +9,7 @@ use ringrift_proto::time::format_duration;
 use ringrift_wire::LockName;
 use sha2::{Digest as _, Sha256};
 use std::ffi::OsString;
+use std::sync::Arc;
 
 use self::options::ServiceArgs;
 use super::duration::parse_duration;
@@ -16,7 +17,7 @@ use super::target::TargetArgs;
 use crate::config::KillMode;
 use crate::config::programs::locate;
 use crate::exit::{Exit, Failure};
-use crate::holder::{self, Options};
+use crate::holder::{self, FindNode, Options};
 use crate::install;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::log_queue::write_before_exit;
@@ -60,7 +61,7 @@ Examples:
     "
 
 Exit status: the command's exit status, or 128 plus the signal that killed it. Otherwise:
-   64  invalid arguments, or the command is missing or not executable (checked before locking)
+   64  invalid arguments, the command is missing or not executable (checked before locking), or the caller holds the lock itself
    69  the node did not respond within a minute (less with -n or --wait)
    75  the lock was not acquired, was lost, or moved to another machine
   124  the command succeeded, but the processes that it left behind were stopped after --linger
@@ -89,7 +90,7 @@ node, user, name and command line.
     "
 
 Exit status: the command's exit status, also on the machines that have left the run to another. Otherwise:
-   64  invalid arguments, or the command is missing or not executable (checked before locking)
+   64  invalid arguments, the command is missing or not executable (checked before locking), or the caller holds the lock itself
    69  the node did not respond within a minute (less with --wait)
    75  the lock was lost, --wait expired, a later invocation superseded this one, --no-retry prevented repeating an interrupted run, or this invocation is so late that the history no longer shows whether the job ran
   124  the command succeeded, but the processes that it left behind were stopped after --linger
@@ -256,7 +257,9 @@ impl JobArgs {
             // Any leftover gets the grace period, so the default must not cut that short.
             linger.get_or_insert(DEFAULT_LINGER.max(self.grace.unwrap_or_default()));
         }
-        Options { wait, command: self.command, kill_mode, linger, ..Options::default() }
+
+        let find_node = FindNode(Arc::new(move || self.target.find().ok()));
+        Options { wait, command: self.command, kill_mode, linger, find_node, ..Options::default() }
     }
 }
 

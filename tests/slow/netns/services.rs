@@ -585,6 +585,11 @@ fn unusable_address_is_reported() {
     fixture.wait_for_log(2, "already assigned to this machine");
     assert_eq!(fixture.owners(IP), [2]);
 
+    let own_ip = fixture.cluster.address(0).to_string();
+    let output = fixture.cluster.cli(0, &["lock", "web", "--address", &own_ip]).output();
+    let log = String::from_utf8(output.expect("run the command").stderr).unwrap();
+    assert!(log.contains("this machine's node") && !log.contains("ip address del"), "{log}");
+
     let broadcast = fixture.cluster.cli(0, &["lock", "web", "--address", "10.77.0.255"]).output();
     let output = broadcast.expect("run the command");
     assert_eq!(output.status.code(), Some(64), "{output:?}");

@@ -9,3 +9,4 @@ mod service;
 mod stopping;
 mod superseding;
 mod users;
+mod waiting;
