@@ -242,6 +242,9 @@ async fn acquire(session: &mut Session, limits: Limits) -> io::Result<Grant> {
             Err(io::Error::new(ErrorKind::TimedOut, reason))
         }
         Err(AcquireError::Limit(reason)) => Err(io::Error::new(ErrorKind::QuotaExceeded, reason)),
+        Err(AcquireError::Denied(reason)) => {
+            Err(io::Error::new(ErrorKind::PermissionDenied, reason))
+        }
         Err(AcquireError::Request(error)) => {
             let kind = match &error {
                 RequestError::Connection(Error::Connect(cause)) => cause.kind(),

@@ -20,7 +20,7 @@ group! {
             "1 s, or `election.heartbeat_interval` if that is set lower";
         /// Timeout for the reply to a probe. At most half of `probe_interval`.
         probe_timeout: Option<Duration> = duration(ms(1)..=seconds(30)), "adapts to the measured round-trip time";
-        /// Whether a node that is not listed under `hosts` may join as an observer.
+        /// Whether a node that is not listed under `hosts` may join as an observer. It needs a key to hold locks.
         open: bool = boolean(), "`true` if encryption is required, otherwise `false`";
         /// Maximum number of members that a node tracks.
         max_members: usize = integer(1..=100_000_usize), or 5_000;

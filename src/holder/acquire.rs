@@ -61,7 +61,7 @@ pub(super) async fn acquire(
         Ok(Err(AcquireError::Request(error))) => {
             return Err(Aborted::Failed(request_failure(session.config(), error)));
         }
-        Ok(Err(AcquireError::Limit(reason))) => reason,
+        Ok(Err(AcquireError::Limit(reason) | AcquireError::Denied(reason))) => reason,
         Ok(Err(AcquireError::Timeout(reason))) => {
             driver.run_during(session.cancel()).await;
             // Without a command, a signal is the normal way to stop, so it outranks the timeout.

@@ -357,6 +357,8 @@ pub enum LockResult {
     CommitsStalled,
     /// The [`LockOp::Handover`] was refused, because its target is drained or removed.
     Drained,
+    /// The cluster has no gossip key, and the leader's configuration does not list the requester.
+    NotListed,
 }
 
 /// The response to a [`LockRequest`].

@@ -45,7 +45,7 @@ named_enum! {
         Free = "free",
         /// The request must be repeated with the returned term.
         NewLeader = "new_leader",
-        /// A limit or an outdated voter prevents the request.
+        /// A limit prevents the request, or this node may not hold locks.
         Refused = "refused",
     }
 }
@@ -193,6 +193,8 @@ named_enum! {
         WorkStopped = "WORK_STOPPED",
         /// The join token is mistyped, predates a key change, or belongs to another cluster.
         WrongToken = "WRONG_TOKEN",
+        /// Without a gossip key, only voters and listed hosts may hold locks.
+        NotListed = "NOT_LISTED",
     }
 }
 

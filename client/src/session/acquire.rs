@@ -53,6 +53,8 @@ pub enum AcquireError {
     Request(RequestError),
     /// The cluster has too many locks or waiters.
     Limit(String),
+    /// The node may not hold locks.
+    Denied(String),
     /// The lock was not available in time, for this reason.
     Timeout(String),
 }
@@ -305,8 +307,10 @@ impl Session {
             .clone()
             .or_else(|| self.why_unable())
             .unwrap_or_else(|| "the leader has changed".to_owned());
-        if response.error_code() == Some(ErrorCode::TooMany) {
-            return Err(AcquireError::Limit(reason));
+        match response.error_code() {
+            Some(ErrorCode::TooMany) => return Err(AcquireError::Limit(reason)),
+            Some(ErrorCode::NotListed) => return Err(AcquireError::Denied(reason)),
+            _ => {}
         }
 
         let mut retry = acquisition.retry(reason);

@@ -2,7 +2,8 @@
 //!
 //! Lock messages are accepted only from a member at its own address and, without a gossip key, only
 //! from a voter or a configured host. In a cluster without a key, anyone who can forge datagrams
-//! can forge a release and so cause two holders.
+//! can forge a release and so cause two holders. Other members are only told that they may not hold
+//! locks.
 
 use core::time::Duration;
 use ringrift_wire::{NodeId, VoterSet};
@@ -148,6 +149,12 @@ impl Node {
         let is_at_own_addr = sender.trust == Trust::Verified
             || (self.setup().has_key && sender.trust == Trust::Known);
         is_at_own_addr && (self.is_trusted(sender.id) || self.voters.contains(sender.id))
+    }
+
+    /// Returns whether `sender` is a member, at its own address, that the lack of a key bars from locks.
+    pub(super) fn is_unlisted_member(&self, sender: Sender) -> bool {
+        let is_member = sender.is_known_addr && sender.trust >= Trust::Known;
+        is_member && !self.is_trusted(sender.id) && !self.voters.contains(sender.id)
     }
 
     pub(super) fn lock_status(&self, now: Instant) -> LockServiceStatus {

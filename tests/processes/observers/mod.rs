@@ -121,6 +121,33 @@ fn refused_observer_reports_remedy() {
     }
 }
 
+#[test]
+fn without_a_key_only_a_listed_observer_gets_locks() {
+    let mut cluster = on_loopback(1, TIMING);
+    cluster
+        .config
+        .append("  listed: {address: 127.0.0.77, standby: false}\nmembership: {open: true}\n");
+    cluster.start_all();
+    cluster.wait_agreed(&[0]);
+    let net = Arc::clone(cluster.net(0));
+
+    for (name, status) in [("listed", 0), ("unlisted", 75)] {
+        let mut observer = start_observer(&cluster, &net, name, &["--join", &cluster.url(0)]);
+        wait_for("the observer to find the leader", || {
+            observer_status(&net).filter(|report| report["leader_id"] == NAMES[0])
+        });
+        for command in ["lock", "once"] {
+            let mut lock = program(&net);
+            lock.args([command, "x", "--url", OBSERVER_ADDRESS, "--", "true"]);
+            let mut lock = Process::start(lock, cluster.dir.path(), command);
+            assert_eq!(lock.wait().code(), Some(status), "{name}: {}", lock.log());
+            assert_eq!(lock.log().contains("`hosts`"), status != 0, "{name}: {}", lock.log());
+        }
+        observer.signal(Signal::TERM);
+        observer.wait();
+    }
+}
+
 /// Returns a shadow's comparison of a field as `[ours, theirs, agrees]`.
 fn comparison(report: &Value, field: &str) -> Value {
     let field = &report["shadow"]["fields"][field];

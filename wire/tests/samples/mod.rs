@@ -374,7 +374,7 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
 }
 
 /// The lock messages of jobs, services, operators and promise ages.
-fn more_lock_messages() -> [(&'static str, Message); 17] {
+fn more_lock_messages() -> [(&'static str, Message); 18] {
     let (term, request_id, by) = (1_766_000_003, 0x1122_3344_5566_7788, id("cpu2"));
     let (lock, user) = ("nightly".parse().expect("valid name"), UserName::from_uid(5_001));
     let request = |op| LockRequest { term, id: request_id, age_ms: 250, lock, attempt: 9, op };
@@ -434,6 +434,7 @@ fn more_lock_messages() -> [(&'static str, Message); 17] {
         ("lock_handover", message(LockOp::Handover { to: by })),
         ("lock_commits_stalled", response(LockResult::CommitsStalled)),
         ("lock_drained", response(LockResult::Drained)),
+        ("lock_not_listed", response(LockResult::NotListed)),
         ("service_request_lapsing", Message::ServiceRequest(Box::new(lapsing_request))),
         ("service_request_marks", Message::ServiceRequest(Box::new(marked_request))),
         (

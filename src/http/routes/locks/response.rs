@@ -90,6 +90,7 @@ fn classify(lock: LockName, result: &LockResult) -> (LockState, Option<Refused>)
         | LockResult::Broken
         | LockResult::HolderAlive { .. }
         | LockResult::RecentlyRenewed { .. } => (LockState::Free, None),
+        LockResult::NotListed => (LockState::Refused, Some(Refused::NotListed)),
         LockResult::TooMany(Limit::Locks) => (LockState::Refused, Some(Refused::TooManyLocks)),
         LockResult::TooMany(Limit::Waiters) => (LockState::Refused, Some(Refused::TooManyWaiters)),
         LockResult::TooMany(Limit::Jobs) => (LockState::Refused, Some(Refused::TooManyJobs)),
