@@ -64,6 +64,10 @@ pub struct VotersResponse {
     /// `voters rescue --lost-workers` declares lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_workers: Vec<String>,
+    /// The live voters that have not told this voter whom they reach, as just after a change of the
+    /// voters. Until they have, `survives` may be too low, and `indispensable` too long.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaited_reports: Vec<String>,
 }
 
 /// The node that is added to or removed from the voter set next.
@@ -96,6 +100,9 @@ pub struct VoterEntry {
     /// - `undialled`: it is only reachable over connections that it opens, and there is no gossip
     ///   key.
     pub problem: Option<String>,
+    /// The voter's IP addresses, if the responding node's configuration has a list of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub address_list: Vec<String>,
 }
 
 impl VoterEntry {

@@ -80,6 +80,18 @@ impl<'a> Electorate<'a> {
         self.leaders.iter().any(|&id| id != voter)
     }
 
+    /// Returns the voters whose connections are not known yet. The predictions assume that they have
+    /// none.
+    #[must_use]
+    pub fn awaited_reports(&self) -> Vec<NodeId> {
+        let has_row = |id| self.status.reachability.iter().any(|row| row.reporter == id);
+        self.voters.iter().copied().filter(|&id| self.receives_rows() && !has_row(id)).collect()
+    }
+
+    fn receives_rows(&self) -> bool {
+        self.status.voters.iter().any(|voter| voter.is_self)
+    }
+
     fn all(&self) -> Subset {
         (1 << self.voters.len()) - 1
     }
@@ -124,7 +136,7 @@ impl<'a> Electorate<'a> {
         match self.status.reachability.iter().find(|row| row.reporter == from) {
             Some(row) => !row.links.contains(&(to, None)),
             // Only voters receive rows. On a voter, a missing row counts as reaching nobody.
-            None => !self.status.voters.iter().any(|voter| voter.is_self),
+            None => !self.receives_rows(),
         }
     }
 }

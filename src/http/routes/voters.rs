@@ -10,6 +10,7 @@ use ringrift_proto::node::{Command, Replacement};
 use ringrift_wire::{Eligibility, NodeId, Voter};
 
 use super::operator;
+use crate::config::Host;
 use crate::diagnosis::advice;
 use crate::http::context::{RequestContext, name, names};
 use crate::http::response::HttpResponse;
@@ -70,6 +71,7 @@ pub(super) fn response(context: &RequestContext<'_>) -> VotersResponse {
         quorum_tolerance: status.failure_tolerance(),
         indispensable: names(context.electorate().indispensable()),
         lost_workers: names(view.lost_workers()),
+        awaited_reports: names(context.electorate().awaited_reports()),
     }
 }
 
@@ -101,6 +103,8 @@ fn voter_entry(context: &RequestContext<'_>, voter: &Voter) -> VoterEntry {
     };
     // This node's configuration may still have its previous address.
     let observed = if is_self { None } else { context.gossip_address(voter.id) };
+    let host = context.info.config.hosts.get(&voter.id);
+    let address_list = host.into_iter().flat_map(Host::address_list);
 
     VoterEntry {
         node_id: voter.id.to_string(),
@@ -113,6 +117,7 @@ fn voter_entry(context: &RequestContext<'_>, voter: &Voter) -> VoterEntry {
             .voter(voter.id)
             .and_then(|status| status.problem)
             .map(|problem| problem.into_str().to_owned()),
+        address_list: address_list.map(|ip| ip.to_string()).collect(),
     }
 }
 
@@ -237,6 +242,15 @@ mod tests {
             assert_eq!(response.survives, survives);
             assert_eq!(response.indispensable, [status.node.as_str()]);
         }
+    }
+
+    #[test]
+    fn voter_names_the_reports_that_it_lacks() {
+        let mut status = fully_connected_leader();
+        assert_eq!(response(&context(&status, &info())).awaited_reports, [""; 0]);
+
+        let silent = status.reachability.pop().unwrap().reporter;
+        assert_eq!(response(&context(&status, &info())).awaited_reports, [silent.as_str()]);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use support::daemon::lock_command::Machine;
 use support::daemon::voters::{CHANGE_TIMEOUT, DynamicCluster, HOSTS, address, name};
 use support::flood;
 use support::process::Process;
@@ -348,4 +349,18 @@ fn image_of_a_standby_does_not_share_its_vote() {
         let status = cluster.get(1, "/status")?.1;
         status["no_leader_reason"].as_str()?.contains("vote store lost on d").then_some(())
     });
+}
+
+#[test]
+fn export_keeps_address_lists() {
+    let machine = Machine::without_node();
+    let hosts = "hosts:\n  a: {address: [\"127.0.0.1\", \"127.0.1.1\"]}\n";
+    machine.cluster.config.write(&format!("voters: [a]\n{hosts}"));
+    let _node = machine.start("exec $P run --node a --data-dir data");
+
+    let export = wait_for("the voters", || {
+        let (status, out, _) = machine.run("$P voters export");
+        (status == 0).then_some(out)
+    });
+    assert!(export.ends_with(hosts), "{export}");
 }
