@@ -435,13 +435,13 @@ impl Report<'_> {
             writeln!(out, "\n{}", wrap(&text, 0))?;
         }
 
-        let differing_files = self.differing_files();
-        if !differing_files.is_empty() {
+        let differing = self.nodes_with_other_voters();
+        if !differing.is_empty() {
             let text = format!(
-                "The configuration files here and on {} list different voters. The list is used \
-                 only to bootstrap a cluster, but must then match everywhere: \
+                "This machine's file does not list the voters that are in effect on {}. Its list is \
+                 used only to bootstrap a cluster, but must then match everywhere: \
                  `ringrift-p2p voters export` prints the current one.",
-                differing_files.join(", ")
+                differing.join(", ")
             );
             writeln!(out, "\n{}", wrap(&text, 0))?;
         }
@@ -463,7 +463,7 @@ impl Report<'_> {
         let advice = self.advice();
         if advice.is_empty() {
             let is_complete =
-                self.untested_inbound().is_empty() && self.differing_files().is_empty();
+                self.untested_inbound().is_empty() && self.nodes_with_other_voters().is_empty();
             let verdict = if is_complete { "no problems found" } else { "no other problems found" };
             return writeln!(out, "\n{}", painter.paint(Style::Good, verdict));
         }
@@ -475,8 +475,8 @@ impl Report<'_> {
         Ok(())
     }
 
-    /// Returns the running nodes whose file lists different voters than the local file.
-    fn differing_files(&self) -> Vec<&str> {
+    /// Returns the running nodes whose current voters are not those in the local file.
+    fn nodes_with_other_voters(&self) -> Vec<&str> {
         if self.config.election.voter_count > 0 {
             // The cluster manages its own voters, so each file only reflects when its machine
             // joined.

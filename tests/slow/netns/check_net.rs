@@ -7,7 +7,7 @@ use std::path::Path;
 
 use support::cluster::{Cluster, Timing};
 use support::network::Network;
-use support::process::{Process, program};
+use support::process::{Process, program, run_checked};
 use support::{NAMES, wait_for};
 
 /// A lease long enough that the check warns about no machine's disk or clock.
@@ -217,4 +217,21 @@ fn distant_node_has_its_real_round_trip_and_sees_no_forgery() {
     let rejected = "ringrift_p2p_datagrams_rejected_total";
     let probes = cluster.metric(1, &format!("{rejected}{{reason=\"network_check\"}}"));
     assert!(probes >= 50.0 && probes == cluster.metric(1, rejected), "{probes}");
+}
+
+#[test]
+fn changed_voters_are_not_blamed_on_differing_files() {
+    let network = Network::new(4);
+    let mut cluster = network.cluster(TIMING);
+    cluster.start_all();
+    let (leader, _) = cluster.wait_agreed(&[0, 1, 2, 3]);
+    let removed = if leader == 3 { 2 } else { 3 };
+    run_checked(&mut cluster.cli(leader, &["voters", "remove", NAMES[removed], "--yes"]));
+
+    let mut command = program(cluster.net(0));
+    command.args(["check", "--net", "--node", NAMES[0], "--config"]).arg(cluster.config.path());
+    let output = command.output().expect("run the binary");
+    let text =
+        String::from_utf8_lossy(&output.stdout).split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(text.contains("file does not list the voters that are in effect"), "{text}");
 }
