@@ -126,14 +126,17 @@ impl Problems<'_> {
     }
 
     fn check_key_mismatch(&mut self) {
-        let view = self.view;
-        let mut failures = self.unreadable();
-        failures
-            .retain(|(_, error)| !matches!(error, DecodeError::Version(_) | DecodeError::Cluster));
-        let Some((_, error)) = failures.first() else { return };
+        for error in [DecodeError::Sealed, DecodeError::Plaintext, DecodeError::Seal] {
+            let ids = self.unreadable_matching(|found| found == error);
+            if !ids.is_empty() {
+                self.report_key_mismatch(error, &ids);
+            }
+        }
+    }
 
-        let ids: Vec<NodeId> = failures.iter().map(|(id, _)| *id).collect();
-        let peers = format_list(&ids);
+    fn report_key_mismatch(&mut self, error: DecodeError, ids: &[NodeId]) {
+        let view = self.view;
+        let peers = format_list(ids);
         let file = match &self.context.info.keys.load().file {
             Some(file) => file.display().to_string(),
             None => "the key file".to_owned(),
@@ -335,6 +338,33 @@ mod tests {
             .into_iter()
             .filter(|problem| problem.code.starts_with("other_"))
             .collect()
+    }
+
+    #[test]
+    fn each_peer_is_reported_with_its_own_key_error() {
+        let (mut status, info) = (fixtures::leader(), info());
+        let mut ids = Vec::new();
+        for member in status.members.iter_mut().filter(|member| member.id != status.node).take(2) {
+            member.health = Health::Dead;
+            ids.push(member.id);
+        }
+        let context = context_at(&status, &info, NOW);
+        let peers =
+            ids.iter().zip([DecodeError::Plaintext, DecodeError::Seal]).map(|(&id, latest)| {
+                let ip = context.gossip_address(id).unwrap().ip();
+                (ip, Series { latest, first_at: NOW, last_at: NOW })
+            });
+        info.unreadable.store(Arc::new(peers.collect()));
+
+        let mut problems = problems(&context);
+        problems.retain(|problem| problem.code == "other_key");
+        let named =
+            |problem: &Problem| ids.iter().map(|id| problem.text.contains(id.as_str())).collect();
+        assert_eq!(
+            problems.iter().map(named).collect::<Vec<Vec<_>>>(),
+            [[true, false], [false, true]]
+        );
+        assert!(problems[0].text.contains("is not encrypted"), "{problems:?}");
     }
 
     #[test]
