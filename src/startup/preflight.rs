@@ -3,6 +3,7 @@
 
 use core::net::IpAddr;
 use ringrift_wire::{NodeId, VoterSet};
+use std::os::unix::fs::MetadataExt as _;
 
 use crate::config::local_addrs::machine_has;
 use crate::config::member_options::MemberOptions;
@@ -10,7 +11,8 @@ use crate::config::name_owner::NameOwner;
 use crate::config::{self, Bind, Config, Env, Host, in_tailscale_range, token};
 use crate::driver::key_reload::read_keyring;
 use crate::store;
-use crate::system::accounts::LocalAccounts;
+use crate::system::accounts::{LocalAccounts, find_user};
+use crate::terminal::text::shell_quoted;
 
 const REVERT_HINT: &str = ". If `systemctl revert` has deleted the saved user and command, restore \
     them with `sudo ringrift-p2p setup --user NAME -- COMMAND`";
@@ -30,12 +32,14 @@ pub fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<Str
         errors.push(error.to_string());
     }
     if let Err(error) = read_keyring(&config.gossip) {
-        let hint = if error.depends_on_user() && may_have_lost_its_user(config) {
-            REVERT_HINT
-        } else {
-            ""
-        };
-        errors.push(format!("{error}{hint}"));
+        let mut text = error.to_string();
+        if error.depends_on_user() {
+            text.extend(chown_hint(config));
+            if may_have_lost_its_user(config) {
+                text += REVERT_HINT;
+            }
+        }
+        errors.push(text);
     }
     if let Err(error) = token::find(env) {
         errors.push(error.to_string());
@@ -44,6 +48,24 @@ pub fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<Str
         errors.push(error);
     }
     errors
+}
+
+/// Returns the remedy for a key file that this user cannot read because root owns it, as after
+/// `sudo cp`.
+fn chown_hint(config: &Config) -> Option<String> {
+    let path = config.gossip.key_file.as_ref()?;
+    let own_uid = rustix::process::geteuid();
+    if own_uid.is_root() || path.metadata().ok()?.uid() != 0 {
+        return None;
+    }
+
+    let uid = own_uid.as_raw().to_string();
+    let user = find_user(&uid).map_or(uid, |user| user.name);
+    Some(format!(
+        ". It belongs to root: if the node runs as {user}, run `sudo chown {} {}`",
+        shell_quoted(&user),
+        shell_quoted(&path.to_string_lossy())
+    ))
 }
 
 /// Returns an error if `setup` has given the name `me` to the machine that this disk was copied from.

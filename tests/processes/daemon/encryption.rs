@@ -7,6 +7,8 @@ use std::path::PathBuf;
 
 use super::{ALL, ALL_FIVE};
 use support::cluster::{Cluster, Timing, on_loopback};
+use support::daemon::lock_command::Machine;
+use support::harness::{needs, needs_root};
 use support::journal::{Journal, TICKER};
 use support::process::{Process, program};
 use support::{NAMES, wait_for};
@@ -299,4 +301,19 @@ fn cluster_command_uses_configured_keys() {
     }
     cluster_process.signal(Signal::TERM);
     assert_eq!(cluster_process.wait().code(), Some(0), "{}", cluster_process.log());
+}
+
+#[test]
+fn advised_chown_makes_the_key_of_root_usable() {
+    needs_root();
+    needs(&["setpriv"]);
+    let machine = Machine::without_node();
+    let script = r#"
+        mount -t tmpfs none /run && cd /run && touch p && mount --bind $P p || exit
+        (umask 077; ./p keygen >keys)
+        printf 'voters: [a]\nhosts: {a: {address: 127.0.0.1}}\ngossip.key_file: /run/keys\n' >hosts.yaml
+        check() { HOME=/ setpriv --reuid 65534 --regid 65534 --clear-groups ./p check --config hosts.yaml 2>&1; }
+        advice=$(check | tr -s ' \n' ' ' | sed -n 's/.*`sudo \(chown [^`]*\)`.*/\1/p')
+        echo "$advice"; $advice; check | grep -c 'key file'"#;
+    assert_eq!(machine.run(script).1, "chown nobody /run/keys\n0\n");
 }
