@@ -45,6 +45,7 @@
 //! | `startup` | validates and starts a node, and gives the verdict of `check` |
 //! | `holder` | the lock holder: `lock`, `once` and their watchdog |
 //! | `install` | the installer: `setup` and `lock --install` |
+//! | `rollout` | changes the configuration or the key of a whole cluster, over SSH |
 //! | `netcheck` | the network test of `check --net` |
 //! | `demo` | the demo cluster on one machine |
 //! | `cli` | the arguments and the output of the subcommands |
@@ -68,6 +69,7 @@ mod netcheck;
 mod node_client;
 mod peer;
 mod process;
+mod rollout;
 mod startup;
 mod state;
 mod store;

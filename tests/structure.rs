@@ -33,7 +33,7 @@ const DAEMON_LAYERS: &[&[&str]] = &[
     &["terminal"],
     &["node_client"],
     &["startup"],
-    &["demo", "holder", "install", "netcheck"],
+    &["demo", "holder", "install", "netcheck", "rollout"],
     &["cli"],
     &["main", "internals"],
 ];

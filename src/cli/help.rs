@@ -71,7 +71,17 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Run services, locks and jobs", &["lock", "once", "locks", "jobs"]),
     (
         "Operate a cluster",
-        &["work", "voters", "step-down", "transfer", "drain", "resume", "trigger", "reload-keys"],
+        &[
+            "rollout",
+            "work",
+            "voters",
+            "step-down",
+            "transfer",
+            "drain",
+            "resume",
+            "trigger",
+            "reload-keys",
+        ],
     ),
     ("Get help", &["example", "completions", "man", "version", "help"]),
 ];

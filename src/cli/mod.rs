@@ -2,7 +2,7 @@
 //!
 //! This module parses the arguments, dispatches to a subcommand, and turns the result into an error
 //! message and an exit status. A subcommand's module has its arguments and its output. The work is
-//! done below: by `startup` for a node, by `holder`, `install`, `netcheck` and `demo` for the other
+//! done below: by `startup` for a node, by `holder`, `install`, `rollout`, `netcheck` and `demo` for the other
 //! programs, and by `node_client` for requests to a node.
 
 mod check;
@@ -26,6 +26,7 @@ mod members;
 mod operator;
 mod orchestrator;
 mod recovery;
+mod rollout;
 pub(crate) mod run;
 mod services;
 mod setup;
@@ -121,6 +122,13 @@ pub enum CliCommand {
     /// These commands can be run on any node. They do not move leadership, and do not affect locks,
     /// services, jobs, or programs that follow /leader.
     Work(work::WorkArgs),
+    /// Change the configuration or the key on every machine, over SSH
+    ///
+    /// Logs in to each machine with your own `ssh`, under its node name, and runs `sudo -n` there
+    /// unless the login is root. Map other names in ~/.ssh/config. Nothing changes unless every
+    /// machine that needs the change is reachable and accepts it. If a rollout is interrupted, the
+    /// cluster keeps working, and the same command finishes it.
+    Rollout(rollout::RolloutArgs),
     /// Transfer leadership to the highest-ranked other voter
     StepDown(operator::NodeArgs),
     /// Transfer leadership to a specific voter
@@ -209,6 +217,7 @@ fn dispatch(subcommand: CliCommand) -> Exit {
         CliCommand::Events(args) => return finish(events::run(&args)),
         CliCommand::History(args) => history::run(&args),
         CliCommand::Work(args) => work::run(&args),
+        CliCommand::Rollout(args) => return finish(rollout::run(&args)),
         CliCommand::StepDown(args) => operator::step_down(&args),
         CliCommand::Transfer(args) => operator::transfer(&args),
         CliCommand::Drain(args) => operator::drain(&args),

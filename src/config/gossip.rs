@@ -79,7 +79,7 @@ pub enum PlaintextPolicy {
 }
 
 impl PlaintextPolicy {
-    fn from_keyword(word: &str) -> Option<Self> {
+    pub(crate) fn from_keyword(word: &str) -> Option<Self> {
         [Self::Send, Self::Accept, Self::Deny].into_iter().find(|choice| choice.as_str() == word)
     }
 

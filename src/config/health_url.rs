@@ -53,7 +53,7 @@ impl HealthUrl {
     }
 
     /// Formats the URL for a configuration file, with its credentials.
-    pub(super) fn unredacted(&self) -> String {
+    pub(crate) fn unredacted(&self) -> String {
         match &self.fragment {
             Some(fragment) => format!("{}#{fragment}", self.uri),
             None => self.uri.to_string(),

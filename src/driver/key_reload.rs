@@ -32,7 +32,7 @@ pub fn read_keyring(
 #[must_use]
 pub fn active_keys(gossip: &GossipConfig, keyring: Option<&Arc<Keyring>>) -> ActiveKeys {
     let Some(keyring) = keyring else { return ActiveKeys::default() };
-    let ids: Vec<String> = keyring.ids().iter().map(ToString::to_string).collect();
+    let ids = keyring.id_strings();
     let public = GossipKeys {
         sealed: gossip.plaintext != PlaintextPolicy::Send,
         plaintext: Some(gossip.plaintext.as_str().to_owned()),

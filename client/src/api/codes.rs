@@ -284,6 +284,10 @@ named_enum! {
 named_enum! {
     /// The problem codes that clients act on. Other codes are available only as strings.
     pub enum ProblemCode {
+        /// A voter, or the node itself, is drained.
+        Drained = "drained",
+        /// The node's configuration file has changes that the node has not applied.
+        FileChanged = "file_changed",
         /// The leader grants no locks, because the record of earlier grants may be incomplete.
         LocksQuarantined = "locks_quarantined",
         /// The node is still running, although an operator has replaced or removed it.

@@ -43,7 +43,8 @@ pub(super) const fn highest_term(unix_now: u64) -> u64 {
 }
 
 /// Returns the longest lease accepted by a node whose own maximum is `own_max`.
-pub(super) fn longest_lease(own_max: Duration) -> Duration {
+#[must_use]
+pub fn longest_lease(own_max: Duration) -> Duration {
     own_max.max(MIN_BASE_LEASE).saturating_mul(MAX_LEASE_RATIO)
 }
 

@@ -32,8 +32,8 @@ const MAX_FILE_BYTES: u64 = 4_096;
 #[derive(Clone)]
 pub struct Keyring {
     keys: Vec<Key>,
-    /// The first key in hexadecimal, if it was read from a file. A [`Key`] cannot be exported.
-    first_digits: Option<String>,
+    /// The keys in hexadecimal, if they were read from a file. A [`Key`] cannot be exported.
+    digits: Vec<String>,
 }
 
 impl fmt::Debug for Keyring {
@@ -57,6 +57,15 @@ impl Keyring {
             Ok(_) => Ok(()),
             Err(problem) => Err(KeyringError { path: path.to_owned(), problem }),
         }
+    }
+
+    /// Parses the `contents` of the file at `path`, which may be on another machine.
+    pub(crate) fn from_bytes(path: &Path, contents: &[u8]) -> Result<Self, KeyringError> {
+        let keyring = match text::decode(contents) {
+            Ok(text) => Self::parse(&text),
+            Err(reason) => Err(KeyringProblem::Io(io::Error::other(reason))),
+        };
+        keyring.map_err(|problem| KeyringError { path: path.to_owned(), problem })
     }
 
     fn load(path: &Path) -> Result<Self, KeyringProblem> {
@@ -89,12 +98,11 @@ impl Keyring {
 
     fn parse(text: &str) -> Result<Self, KeyringProblem> {
         let mut keys = Vec::<Key>::new();
-        let mut first_digits = None;
+        let mut all_digits = Vec::new();
         for (line, text) in text::lines(text) {
             // A comment may follow the key.
             let digits = strip_quotes(text.split('#').next().unwrap_or_default());
             let key: Key = digits.parse().map_err(|BadKey| KeyringProblem::Line(line))?;
-            first_digits.get_or_insert_with(|| digits.to_owned());
             if keys.iter().any(|existing| existing.id() == key.id()) {
                 return Err(KeyringProblem::Duplicate(line));
             }
@@ -102,9 +110,14 @@ impl Keyring {
                 return Err(KeyringProblem::TooMany(line));
             }
             keys.push(key);
+            all_digits.push(digits.to_owned());
         }
 
-        if keys.is_empty() { Err(KeyringProblem::Empty) } else { Ok(Self { keys, first_digits }) }
+        if keys.is_empty() {
+            Err(KeyringProblem::Empty)
+        } else {
+            Ok(Self { keys, digits: all_digits })
+        }
     }
 
     /// Creates a keyring whose first key encrypts. Returns `None` if `keys` is empty.
@@ -113,7 +126,7 @@ impl Keyring {
         if keys.is_empty() {
             return None;
         }
-        Some(Self { keys, first_digits: None })
+        Some(Self { keys, digits: Vec::new() })
     }
 
     /// Returns the key that encrypts.
@@ -125,7 +138,13 @@ impl Keyring {
 
     /// Returns the contents of a key file with only the first key, if that came from a file.
     pub(crate) fn first_key_file(&self) -> Option<String> {
-        Some(format_key_file(self.first(), self.first_digits.as_ref()?))
+        Some(format_key_file(self.first(), self.digits.first()?))
+    }
+
+    /// Returns the public ID of each key that came from a file, and its lines in a key file.
+    pub(crate) fn entries(&self) -> Vec<(String, String)> {
+        let keys = self.keys.iter().zip(&self.digits);
+        keys.map(|(key, digits)| (key.id().to_string(), format_key_file(key, digits))).collect()
     }
 
     /// Returns all keys, starting with the one that encrypts.
@@ -138,6 +157,12 @@ impl Keyring {
     #[must_use]
     pub fn ids(&self) -> Vec<KeyId> {
         self.keys.iter().map(Key::id).collect()
+    }
+
+    /// Returns the public IDs as `/status` shows them.
+    #[must_use]
+    pub fn id_strings(&self) -> Vec<String> {
+        self.keys.iter().map(|key| key.id().to_string()).collect()
     }
 }
 

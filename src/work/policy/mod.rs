@@ -33,6 +33,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use self::health::HealthTracker;
+pub use self::run_watch::SETTLING_TIME;
 use self::run_watch::{Goal, RunWatch};
 use super::RunnerReport;
 use super::hook::Hook;

@@ -13,7 +13,7 @@ use crate::work::RunnerReport;
 use crate::work::hook::Hook;
 
 /// How long a program must run if no health check shows that it works.
-const SETTLING_TIME: Duration = Duration::from_secs(10);
+pub const SETTLING_TIME: Duration = Duration::from_secs(10);
 
 /// How long a run may lack its virtual IP. The helper may just be restarting.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);

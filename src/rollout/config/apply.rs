@@ -1,0 +1,489 @@
+//! Installs the new file, restarts the nodes in a safe order, and puts the previous file back if that
+//! has done harm.
+
+use core::sync::atomic::{AtomicBool, Ordering};
+use core::time::Duration;
+use ringrift_client::api::summary::WorkState;
+use ringrift_client::api::{LocksResponse, StatusResponse};
+use ringrift_proto::node::format_list;
+use ringrift_wire::NodeId;
+
+use super::check::{Plan, Target};
+use super::health::leader_work;
+use super::markers::{Marker, Markers, previous_path};
+use super::observer::Observer;
+use super::plan::{self, Action, Encryption, NodeState};
+use super::{NewFile, Overrides};
+use crate::exit::Failure;
+use crate::rollout::cluster::{Cluster, Role, in_parallel};
+use crate::rollout::machine::{Error, Machine, Request, is_drained, poll};
+use crate::state::leader_work::allowance;
+
+/// How long the cluster may take to spare a voter, to find a successor, or to move a lock.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether the steps install the new file, or put the previous one back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Forward,
+    Back,
+}
+
+/// Why a rollout has ended early.
+enum Halt {
+    /// A step could not be taken, through no fault of the new file.
+    Interrupted(String),
+    /// A node has not returned, or work that was healthy no longer is.
+    Harmful(String),
+}
+
+/// The work that remains on one machine.
+#[derive(Clone, Copy)]
+struct Step<'a> {
+    target: &'a Target,
+    action: Action,
+    file: &'a [u8],
+    direction: Direction,
+}
+
+impl Step<'_> {
+    fn node(&self) -> NodeId {
+        self.target.machine.node
+    }
+
+    fn restarts_voter(&self) -> bool {
+        self.action == Action::Restart && self.target.installation.role == Role::Voter
+    }
+
+    fn interrupted(&self, error: Error) -> Halt {
+        Halt::Interrupted(format!("{}: {error}", self.node()))
+    }
+}
+
+/// Turns the failure of a verification into a halt. Without a connection, nothing is known.
+fn harmful(context: &str, error: Error) -> Halt {
+    match error {
+        Error::Disconnected(reason) => {
+            Halt::Interrupted(format!("a connection was lost: {reason}"))
+        }
+        Error::Failed(reason) => Halt::Harmful(format!("{context}: {reason}")),
+    }
+}
+
+pub(super) struct Rollout<'a> {
+    cluster: &'a Cluster<'a>,
+    plan: &'a Plan,
+    new: &'a NewFile,
+    overrides: Overrides,
+    observer: Observer<'a>,
+    markers: Markers,
+    has_changed: AtomicBool,
+}
+
+impl<'a> Rollout<'a> {
+    pub(super) fn new(
+        cluster: &'a Cluster<'a>,
+        plan: &'a Plan,
+        new: &'a NewFile,
+        overrides: Overrides,
+    ) -> Self {
+        let start_timeout = allowance(&new.config, new.config.max_lease());
+        Self {
+            cluster,
+            plan,
+            new,
+            overrides,
+            observer: Observer { cluster, plan, start_timeout },
+            markers: Markers::found_on(&plan.targets),
+            has_changed: AtomicBool::new(false),
+        }
+    }
+
+    /// Executes the plan, and returns its summary.
+    pub(super) fn run(&self) -> Result<String, Failure> {
+        let halt = match self.install() {
+            Ok(summary) => return Ok(summary),
+            Err(Halt::Interrupted(reason)) => return Err(self.interruption(&reason)),
+            Err(Halt::Harmful(reason)) => reason,
+        };
+
+        self.cluster.environment.print(&format!("\n{halt}\nPutting the previous file back."));
+        match self.undo() {
+            Ok(()) => Err(Failure::unavailable(format!(
+                "{halt}\nThe previous file is back on every machine, and in effect."
+            ))),
+            Err(Halt::Interrupted(reason) | Halt::Harmful(reason)) => {
+                self.resume_all();
+                Err(Failure::unavailable(format!(
+                    "{halt}\nPutting the previous file back has failed too: {reason}\n\
+                     See `ringrift-p2p status`. To try again, roll out the previous file, which \
+                     each machine that has changed keeps with the suffix .previous."
+                )))
+            }
+        }
+    }
+
+    fn interruption(&self, reason: &str) -> Failure {
+        if !self.has_changed.load(Ordering::Relaxed) {
+            return Failure::refused(format!("{reason}\nNothing has changed."));
+        }
+
+        self.resume_all();
+        Failure::unavailable(format!(
+            "{reason}\nThe rollout is unfinished. To finish it, repeat this command."
+        ))
+    }
+
+    fn install(&self) -> Result<String, Halt> {
+        let mut steps = Vec::new();
+        for target in self.plan.targets.iter().filter(|target| target.action != Action::Nothing) {
+            let file = &self.new.bytes;
+            steps.push(Step { target, action: target.action, file, direction: Direction::Forward });
+        }
+        if steps.is_empty() {
+            return Ok("Every machine already has this file.".to_owned());
+        }
+
+        self.cluster.environment.print("");
+        self.take_steps(steps)?;
+        self.wait_for_work(self.new.config.health.is_none())?;
+
+        let summary = self.summarize();
+        self.remove_markers()?;
+        Ok(summary)
+    }
+
+    /// Puts the previous file back on every machine that has a marker.
+    fn undo(&self) -> Result<(), Halt> {
+        let mut steps = Vec::new();
+        for target in &self.plan.targets {
+            let Some(marker) = self.markers.get(target) else { continue };
+            let status = target
+                .machine
+                .patient_status(self.cluster.environment)
+                .map_err(|error| Halt::Interrupted(format!("{}: {error}", target.machine.node)))?;
+            let action = action_to_undo(target, &marker, status.ok());
+            steps.push(Step { target, action, file: &target.fallback, direction: Direction::Back });
+        }
+
+        self.take_steps(steps.clone())?;
+        self.wait_for_work(false)?;
+
+        // The installed file may have been the only copy of the operator's edits.
+        for step in steps.iter().filter(|step| step.target.installation.file == self.new.bytes) {
+            let path = previous_path(&step.target.installation.path);
+            step.target.write(&path, &self.new.bytes).map_err(|error| step.interrupted(error))?;
+        }
+        self.remove_markers()
+    }
+
+    /// Updates the followers one at a time, then the other machines, and the leader last.
+    fn take_steps(&self, steps: Vec<Step<'_>>) -> Result<(), Halt> {
+        let (urgent, steps): (Vec<_>, Vec<_>) =
+            steps.into_iter().partition(|step| self.is_urgent(step));
+        for step in urgent {
+            self.take_step(step)?;
+        }
+
+        let (mut voters, mut others): (Vec<_>, Vec<_>) =
+            steps.into_iter().partition(Step::restarts_voter);
+        // If a bad file kept the entry node from starting, this command could not be repeated there.
+        voters.sort_by_key(|step| step.node() == self.cluster.entry.node);
+
+        while !voters.is_empty() {
+            let leader = self.observer.leader().ok().and_then(|(_, status)| status.leader_id);
+            let leads = |step: &Step<'_>| leader.as_deref() == Some(step.node().as_str());
+            // A voter that the new file has broken goes first, because the others cannot be spared.
+            let indispensable = self.observer.indispensable().unwrap_or_default();
+            voters.sort_by_key(|step| {
+                (leads(step), indispensable.contains(&step.node().to_string()))
+            });
+
+            let step = voters.remove(0);
+            if leads(&step) {
+                self.take_steps_in_parallel(core::mem::take(&mut others))?;
+            }
+            self.take_step(step)?;
+        }
+        self.take_steps_in_parallel(others)
+    }
+
+    /// Returns whether the cluster has to do without a node until its step is taken.
+    fn is_urgent(&self, step: &Step<'_>) -> bool {
+        let is_down =
+            || matches!(step.target.machine.patient_status(self.cluster.environment), Ok(Err(_)));
+        self.markers.has_drained(step.target) || (step.restarts_voter() && is_down())
+    }
+
+    /// Takes the steps at once, except on machines that hand a fragile lock to each other.
+    fn take_steps_in_parallel(&self, steps: Vec<Step<'_>>) -> Result<(), Halt> {
+        let Some(first) = steps.first().copied() else { return Ok(()) };
+        let locks = self.locks().map_err(|error| first.interrupted(error))?;
+        let (sequential, parallel): (Vec<_>, Vec<_>) = steps.into_iter().partition(|step| {
+            let node = step.node().to_string();
+            let mut locks = plan::fragile_locks(&locks);
+            step.action == Action::Restart
+                && locks.any(|lock| lock.holder == node || lock.waiting.contains(&node))
+        });
+
+        let has_failed = AtomicBool::new(false);
+        let results = in_parallel(&parallel, |&step| {
+            if has_failed.load(Ordering::Relaxed) && step.direction == Direction::Forward {
+                return Ok(());
+            }
+            self.take_step(step).inspect_err(|_| has_failed.store(true, Ordering::Relaxed))
+        });
+        results.into_iter().collect::<Result<(), Halt>>()?;
+
+        for step in sequential {
+            self.take_step(step)?;
+        }
+        Ok(())
+    }
+
+    fn take_step(&self, step: Step<'_>) -> Result<(), Halt> {
+        let Target { machine, installation, .. } = step.target;
+        let interrupted = |error| step.interrupted(error);
+        let expects_leader = match step.direction {
+            Direction::Forward => self.plan.health.has_leader,
+            // The new file may have cost the cluster its leader, until enough voters are restored.
+            Direction::Back => self.observer.leader().is_ok(),
+        };
+        if step.restarts_voter() && expects_leader && !self.overrides.allow_outage {
+            self.wait_until_spare(step).map_err(interrupted)?;
+        }
+
+        self.begin(step).map_err(interrupted)?;
+        if step.action == Action::Restart && expects_leader {
+            self.hand_over_leadership(step)?;
+            self.hand_over_locks(step).map_err(interrupted)?;
+        }
+        if step.action != Action::Finish {
+            step.target.write(&installation.path, step.file).map_err(interrupted)?;
+        }
+
+        match step.action {
+            Action::Nothing | Action::Finish => {}
+            Action::Install => self.cluster.report(step.node(), "installed the file"),
+            Action::Reload => {
+                machine.run(Request::ReloadKeys).map_err(interrupted)?;
+                self.cluster.report(step.node(), "installed the file, and reloaded the keys");
+            }
+            Action::Restart => {
+                self.cluster.report(step.node(), "installed the file; restarting");
+                machine
+                    .run(Request::Restart)
+                    .map_err(|error| harmful(&format!("{} does not start", step.node()), error))?;
+            }
+        }
+        if matches!(installation.state, NodeState::Stopped) {
+            return Ok(());
+        }
+
+        if step.action != Action::Install {
+            self.observer
+                .wait_for_node(step.target, expects_leader)
+                .map_err(|error| harmful(&format!("{} has not returned", step.node()), error))?;
+            self.cluster.report(step.node(), "is running with the file");
+        }
+        self.resume(step.target).map_err(interrupted)?;
+
+        if step.direction == Direction::Forward && step.action == Action::Restart {
+            self.wait_for_work(false)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the cluster keeps its leader without this voter. The others need a moment to learn
+    /// that the previous one is back.
+    fn wait_until_spare(&self, step: Step<'_>) -> Result<(), Error> {
+        poll(self.cluster.environment, HANDOVER_TIMEOUT, || {
+            if self.observer.indispensable()?.contains(&step.node().to_string()) {
+                let reason = "the cluster cannot spare it; see `ringrift-p2p voters`. To restart it \
+                              anyway, add `--allow-outage`.";
+                return Err(Error::Failed(reason.to_owned()));
+            }
+            Ok(())
+        })
+    }
+
+    /// Saves the previous file, and then the marker, which vouches for it.
+    fn begin(&self, step: Step<'_>) -> Result<(), Error> {
+        let Target { installation, fallback, .. } = step.target;
+        self.has_changed.store(true, Ordering::Relaxed);
+        if step.direction == Direction::Back || step.action == Action::Finish {
+            return Ok(());
+        }
+
+        step.target.write(&previous_path(&installation.path), fallback)?;
+        let running_hash = installation.status().map(|status| status.config_version.hash.clone());
+        let mut marker = installation.marker.clone().unwrap_or_else(|| Marker {
+            running_hash: running_hash.unwrap_or_default(),
+            health: self.plan.health.clone(),
+            ..Marker::default()
+        });
+        marker.needs_restart = step.action == Action::Restart;
+        self.markers.save(step.target, marker)
+    }
+
+    /// Has the leader step down, which gives its work the time of a planned stop. The work must then
+    /// come up with the new file while this node, with the previous one, can still take it back.
+    fn hand_over_leadership(&self, step: Step<'_>) -> Result<(), Halt> {
+        let machine = &step.target.machine;
+        if !self.is_leader(machine).map_err(|error| step.interrupted(error))? {
+            return Ok(());
+        }
+
+        let is_optional = self.overrides.allow_outage || step.direction == Direction::Back;
+        let timeout = if is_optional { Duration::ZERO } else { HANDOVER_TIMEOUT };
+        let handover = poll(self.cluster.environment, timeout, || {
+            // A follower would forward the command, and move the work a second time.
+            if self.is_leader(machine)? { machine.run(Request::StepDown) } else { Ok(()) }
+        });
+        match handover {
+            Ok(()) => self.cluster.report(step.node(), "stepped down"),
+            Err(Error::Failed(_)) if is_optional => return Ok(()),
+            Err(error) => return Err(step.interrupted(error)),
+        }
+        if step.direction == Direction::Back {
+            return Ok(());
+        }
+
+        self.wait_for_work(false)?;
+        if self.is_leader(machine).map_err(|error| step.interrupted(error))? {
+            return Err(Halt::Harmful(format!(
+                "the voters with the new file could not keep the work, so {} leads again",
+                step.node()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Drains the node if one of its locks would not survive the restart, and can move.
+    fn hand_over_locks(&self, step: Step<'_>) -> Result<(), Error> {
+        let Target { machine, .. } = step.target;
+        let locks = self.locks()?;
+        let Some(lock) = plan::lock_to_move(&locks, step.node()) else { return Ok(()) };
+        // A node that is down cannot be drained, and its locks expire anyway.
+        let Ok(status) = machine.patient_status(self.cluster.environment)? else { return Ok(()) };
+
+        if !is_drained(&status) {
+            self.markers.set_drained(step.target, true)?;
+            machine.run(Request::Drain)?;
+            self.cluster.report(step.node(), &format!("drained, to move the lock {lock}"));
+        }
+
+        let handover =
+            poll(self.cluster.environment, HANDOVER_TIMEOUT, || {
+                match plan::lock_to_move(&self.locks()?, step.node()) {
+                    Some(lock) => Err(Error::Failed(format!(
+                        "the lock {lock} has not moved, and might not survive a restart; see \
+                     `ringrift-p2p locks`. To restart it anyway, add `--allow-outage`."
+                    ))),
+                    None => Ok(()),
+                }
+            });
+        match handover {
+            Err(Error::Failed(_)) if self.overrides.allow_outage => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Undoes the rollout's own drain of a machine, if there is one.
+    fn resume(&self, target: &Target) -> Result<(), Error> {
+        if !self.markers.has_drained(target) {
+            return Ok(());
+        }
+
+        target.machine.run(Request::Resume)?;
+        self.cluster.report(target.machine.node, "resumed");
+        self.markers.set_drained(target, false)
+    }
+
+    /// Undoes the drains that can be undone after a failure. The markers remember the others.
+    fn resume_all(&self) {
+        for target in &self.plan.targets {
+            if self.resume(target).is_err() {
+                self.cluster.report(target.machine.node, "may still be drained");
+            }
+        }
+    }
+
+    fn is_leader(&self, machine: &Machine) -> Result<bool, Error> {
+        Ok(machine.patient_status(self.cluster.environment)?.is_ok_and(|status| status.is_leader))
+    }
+
+    /// Returns the lock table. Without a leader there is none, and no lock could move.
+    fn locks(&self) -> Result<LocksResponse, Error> {
+        let timeout = if self.plan.health.has_leader { HANDOVER_TIMEOUT } else { Duration::ZERO };
+        match poll(self.cluster.environment, timeout, || self.observer.locks()) {
+            Err(Error::Failed(_)) => Ok(LocksResponse::default()),
+            result => result,
+        }
+    }
+
+    fn wait_for_work(&self, must_settle: bool) -> Result<(), Halt> {
+        self.observer
+            .wait_for_work(must_settle)
+            .map_err(|error| harmful("work that was healthy no longer is", error))
+    }
+
+    fn remove_markers(&self) -> Result<(), Halt> {
+        let results = in_parallel(&self.plan.targets, |target| {
+            self.markers
+                .remove(target)
+                .map_err(|error| Halt::Interrupted(format!("{}: {error}", target.machine.node)))
+        });
+        results.into_iter().collect()
+    }
+
+    fn summarize(&self) -> String {
+        let nodes: Vec<NodeId> =
+            self.plan.targets.iter().map(|target| target.machine.node).collect();
+        let mut summary = format!("\nThe file is installed on {}.", format_list(&nodes));
+        for target in &self.plan.targets {
+            if matches!(target.installation.state, NodeState::Stopped) {
+                summary += &format!("\nThe node of {} is still stopped.", target.machine.node);
+            }
+        }
+
+        let Ok((_, status)) = self.observer.leader() else {
+            return summary + "\nNo leader is known: see `ringrift-p2p status`.";
+        };
+        let leader = status.leader_id.as_deref().unwrap_or_default();
+        summary += &match leader_work(&status).map(|work| work.state) {
+            Some(WorkState::Serving) => format!("\n{leader} leads, and its work serves."),
+            Some(WorkState::Stopped) => format!("\n{leader} leads, and the work is still stopped."),
+            Some(WorkState::Idle) | None => format!("\n{leader} leads."),
+            Some(_) => {
+                format!("\n{leader} leads, but its work does not serve: see `ringrift-p2p status`.")
+            }
+        };
+        if let Some(voter) = plan::failback_target(&status, &self.new.config) {
+            summary += &format!(
+                "\nFailback will move the work again, to {voter}. To prevent that in future, set \
+                 `election.failback: false`."
+            );
+        }
+        summary
+    }
+}
+
+/// Decides what a machine needs to return to the previous file.
+fn action_to_undo(target: &Target, marker: &Marker, status: Option<StatusResponse>) -> Action {
+    if matches!(target.installation.state, NodeState::Stopped) {
+        return Action::Install;
+    }
+    let Some(status) = status else { return Action::Restart };
+    if status.config_version.hash != marker.running_hash {
+        return Action::Restart;
+    }
+
+    let from = Encryption::in_effect(&status.gossip);
+    match plan::parse(&target.fallback) {
+        Some(previous) if from.reloads_to(Encryption::configured(&previous.gossip)) => {
+            Action::Reload
+        }
+        _ => Action::Install,
+    }
+}

@@ -1,0 +1,125 @@
+//! Decides whether the work that was healthy before a rollout still is.
+
+use ringrift_client::api::summary::{WorkState, WorkSummary};
+use ringrift_client::api::{Ineligibility, LocksResponse, ServiceInfo, StatusResponse};
+use serde::{Deserialize, Serialize};
+
+use crate::state::services::is_healthy_name;
+use crate::work::policy::SETTLING_TIME;
+
+/// The parts of a cluster that were healthy.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Health {
+    pub(super) has_leader: bool,
+    /// Whether the leader's work served, or there was none.
+    work: bool,
+    /// How long its program had been running, up to [`SETTLING_TIME`].
+    settled_seconds: f64,
+    /// The voters that passed their own health check.
+    voters: Vec<String>,
+    services: Vec<String>,
+    /// The services that another machine could have taken over.
+    services_with_successor: Vec<String>,
+}
+
+impl Health {
+    /// Records what is healthy now.
+    pub(super) fn observe(status: &StatusResponse, locks: &LocksResponse) -> Self {
+        let work = leader_work(status);
+        let mut health = Self {
+            has_leader: status.leader_id.is_some(),
+            work: work
+                .is_some_and(|work| matches!(work.state, WorkState::Serving | WorkState::Idle)),
+            settled_seconds: running_seconds(status)
+                .unwrap_or(0.0)
+                .min(SETTLING_TIME.as_secs_f64()),
+            ..Self::default()
+        };
+
+        for (name, voter) in status.voters.iter() {
+            if voter.alive && voter.ineligible.is_none() {
+                health.voters.push(name.clone());
+            }
+        }
+        for service in locks.services.iter().filter(|service| is_served(service)) {
+            health.services.push(service.lock.clone());
+            if service.successor.is_some() {
+                health.services_with_successor.push(service.lock.clone());
+            }
+        }
+        health
+    }
+
+    /// Checks the status of a node that has been restarted.
+    pub(super) fn check_node(&self, status: &StatusResponse) -> Result<(), String> {
+        if status.leader_id.is_none() {
+            let reason = status.no_leader_reason.as_deref().unwrap_or_default();
+            return Err(format!("it knows no leader: {reason}"));
+        }
+
+        if self.voters.contains(&status.node_id)
+            && let Some(voter) = status.voters.get(&status.node_id)
+            && voter.ineligibility() == Some(Ineligibility::Unhealthy)
+        {
+            return Err("it fails its health check".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Checks the leader's work and the services. `must_settle` is for work without a health check,
+    /// where only the length of a run shows that it works.
+    pub(super) fn check_work(
+        &self,
+        status: &StatusResponse,
+        locks: &LocksResponse,
+        must_settle: bool,
+    ) -> Result<(), String> {
+        if self.work {
+            let work = leader_work(status).ok_or("the leader has not reported on its work")?;
+            if !matches!(work.state, WorkState::Serving | WorkState::Idle | WorkState::Stopped) {
+                let leader = status.leader_id.as_deref().unwrap_or_default();
+                let reason = work.reason.as_deref().unwrap_or("its work does not serve");
+                return Err(format!("{leader} leads, but {reason}"));
+            }
+            if must_settle
+                && running_seconds(status).is_some_and(|seconds| seconds < self.settled_seconds)
+            {
+                return Err(format!(
+                    "the leader's program has not run for {:.0} s",
+                    self.settled_seconds
+                ));
+            }
+        }
+
+        for name in &self.services {
+            let service = locks.services.iter().find(|service| service.lock == *name);
+            let Some(service) = service.filter(|service| is_served(service)) else {
+                return Err(format!("the service {name} has no healthy holder"));
+            };
+            if service.successor.is_none() && self.services_with_successor.contains(name) {
+                return Err(format!("no other machine could take over the service {name}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the current leader's account of its work.
+pub(super) fn leader_work(status: &StatusResponse) -> Option<&WorkSummary> {
+    let summary = status.summary.as_ref()?;
+    if status.leader_id.as_ref() != Some(&summary.leader_id) {
+        return None;
+    }
+    summary.work.as_ref()
+}
+
+/// Returns the age of the current run of the leader's program.
+fn running_seconds(status: &StatusResponse) -> Option<f64> {
+    let work = leader_work(status).filter(|work| work.program.is_some())?;
+    Some(work.running_seconds? + status.summary.as_ref()?.age_seconds)
+}
+
+fn is_served(service: &ServiceInfo) -> bool {
+    service.health.as_deref().is_some_and(is_healthy_name)
+}

@@ -1,0 +1,565 @@
+//! A model of a cluster and its machines, which checks after every request that it still works.
+
+use core::time::Duration;
+use ringrift_client::api::summary::{Summary, WorkState, WorkSummary};
+use ringrift_client::api::{
+    CandidateInfo, GossipKeys, KnownPeer, LockInfo, LocksResponse, Problem, ServiceInfo,
+    StandbyEntry, StatusResponse, VoterEntry, VoterInfo, VotersResponse, WorkInfo,
+};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use crate::config::{self, Config, Probe};
+use crate::exit::{Exit, Failure};
+use crate::net::encryption::keyring::Keyring;
+use crate::rollout::Options;
+use crate::rollout::cluster::Role;
+use crate::rollout::machine::{Environment, Error, Request, Session};
+use crate::rollout::routes::Route;
+
+pub const CONFIG: &str = "/etc/ringrift/distributed_hosts.yaml";
+pub const KEYS: &str = "/etc/ringrift/keys";
+
+/// A file with this text passes `check`, but the node does not start.
+pub const CRASHES: &str = "# crashes";
+
+/// A health check of this URL fails.
+pub const BAD_URL: &str = "http://localhost:8080/";
+
+/// How long a restarted node takes to rejoin, and a lock to move.
+const DELAY: Duration = Duration::from_millis(300);
+
+/// Returns a key file with one key for each letter, which must be a hexadecimal digit.
+pub fn key_file(letters: &str) -> String {
+    letters.chars().map(|letter| letter.to_string().repeat(64) + "\n").collect()
+}
+
+pub fn ring(key_file: &str) -> Vec<String> {
+    Keyring::from_bytes(Path::new(KEYS), key_file.as_bytes()).unwrap().id_strings()
+}
+
+pub fn without(nodes: &[&str]) -> Options {
+    Options {
+        without: nodes.iter().map(|node| node.parse().unwrap()).collect(),
+        ..Options::default()
+    }
+}
+
+#[derive(Clone)]
+pub struct Process {
+    config: Arc<Config>,
+    pub gossip: GossipKeys,
+    joins_at: Duration,
+}
+
+pub struct Host {
+    pub role: Role,
+    pub files: BTreeMap<String, String>,
+    pub process: Option<Process>,
+    pub has_failed: bool,
+    /// Whether its node runs with `--join`.
+    pub is_joined: bool,
+    pub has_sshd: bool,
+    pub drained_at: Option<Duration>,
+    pub restarts: u32,
+}
+
+/// What happens to one request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// It has no effect, and returns an error.
+    Fails,
+    /// It takes effect, but that machine's connection is lost.
+    Disconnects,
+    /// It takes effect, and then the rollout is killed.
+    Interrupts,
+}
+
+#[derive(Default)]
+pub struct State {
+    pub hosts: BTreeMap<&'static str, Host>,
+    pub leader: Option<&'static str>,
+    pub is_work_stopped: bool,
+    pub work_moves: u32,
+    work_started_at: Duration,
+    /// The holder of a service with a short TTL, followed by its waiters.
+    pub service: Vec<&'static str>,
+    /// The SSH names that lead to another machine.
+    pub aliases: BTreeMap<&'static str, &'static str>,
+    /// The nodes that are allowed to be cut off.
+    pub expelled: Vec<&'static str>,
+    pub allows_outage: bool,
+    pub answer: Option<bool>,
+    pub now: Duration,
+    idle_sleeps: u32,
+    pub requests: usize,
+    /// The numbers of the requests that have changed a machine.
+    pub changes: Vec<usize>,
+    pub fault: Option<(usize, Fault)>,
+    disconnected: Vec<&'static str>,
+    pub logins: Vec<String>,
+    pub output: String,
+}
+
+#[derive(Clone)]
+pub struct Model(Arc<Mutex<State>>);
+
+impl Model {
+    /// Starts the voters `a`, `b` and `c`, of which `a` leads and runs the rollouts.
+    pub fn new(config: &str) -> Self {
+        let state = State { leader: Some("a"), now: Duration::from_secs(100), ..State::default() };
+        let model = Self(Arc::new(Mutex::new(state)));
+        for name in ["a", "b", "c"] {
+            model.add(name, Role::Voter, config);
+        }
+        model
+    }
+
+    pub fn add(&self, name: &'static str, role: Role, config: &str) {
+        let files = [(CONFIG.to_owned(), config.to_owned()), (KEYS.to_owned(), key_file("a"))];
+        let mut host = Host {
+            role,
+            files: files.into(),
+            process: None,
+            has_failed: false,
+            is_joined: false,
+            has_sshd: true,
+            drained_at: None,
+            restarts: 0,
+        };
+        host.start(Duration::ZERO);
+        self.state().hosts.insert(name, host);
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap()
+    }
+
+    pub fn edit<T>(&self, name: &str, edit: impl FnOnce(&mut Host) -> T) -> T {
+        edit(self.state().hosts.get_mut(name).unwrap())
+    }
+
+    pub fn write(&self, name: &str, path: &str, contents: &str) {
+        self.edit(name, |host| host.files.insert(path.to_owned(), contents.to_owned()));
+    }
+
+    /// Runs a rollout, and checks that status 75 or 64 follows no change.
+    pub fn run(&self, rollout: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
+        let changes = self.state().changes.len();
+        let result = rollout();
+
+        let mut state = self.state();
+        if result.as_ref().is_err_and(|failure| failure.exit != Exit::Unavailable) {
+            assert_eq!(state.changes.len(), changes, "{result:?}");
+        }
+        state.fault = None;
+        state.idle_sleeps = 0;
+        state.disconnected.clear();
+        state.now += DELAY;
+        result
+    }
+}
+
+impl Host {
+    pub fn start(&mut self, joins_at: Duration) {
+        let config = parse(&self.files[CONFIG]);
+        self.has_failed = self.files[CONFIG].contains(CRASHES);
+        self.process =
+            (!self.has_failed).then(|| Process { config, gossip: self.read_keys(), joins_at });
+    }
+
+    fn read_keys(&self) -> GossipKeys {
+        let gossip = parse(&self.files[CONFIG]).gossip.clone();
+        let Some(path) = gossip.key_file else { return GossipKeys::default() };
+        GossipKeys {
+            plaintext: Some(gossip.plaintext.as_str().to_owned()),
+            keys: ring(&self.files[path.to_str().unwrap()]),
+            ..GossipKeys::default()
+        }
+    }
+
+    pub fn reload(&mut self) {
+        self.process.as_mut().unwrap().gossip = self.read_keys();
+    }
+
+    /// Returns whether its node is running with this file.
+    pub fn runs(&self, file: &str) -> bool {
+        self.process.as_ref().unwrap().config.hash == parse(file).hash
+    }
+}
+
+/// Parses a configuration only once, because every status needs it.
+fn parse(file: &str) -> Arc<Config> {
+    static CACHE: Mutex<BTreeMap<String, Arc<Config>>> = Mutex::new(BTreeMap::new());
+    let mut cache = CACHE.lock().unwrap();
+    let entry = cache.entry(file.to_owned());
+    Arc::clone(entry.or_insert_with(|| Arc::new(config::parse(file).unwrap().config)))
+}
+
+fn understands(receiver: &GossipKeys, sender: &GossipKeys) -> bool {
+    match sender.plaintext.as_deref() {
+        None | Some("send") => receiver.plaintext.as_deref() != Some("deny"),
+        Some(_) => receiver.keys.contains(&sender.keys[0]),
+    }
+}
+
+fn fails_check(config: &Config) -> bool {
+    config.health.as_ref().is_some_and(|check| check.probe == Probe::Http(BAD_URL.parse().unwrap()))
+}
+
+fn json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).unwrap()
+}
+
+fn failed(reason: &str) -> Error {
+    Error::Failed(reason.to_owned())
+}
+
+impl State {
+    /// Returns whether a node is running, and can talk to `a`.
+    fn is_alive(&self, name: &str) -> bool {
+        let Some(process) = &self.hosts[name].process else { return false };
+        let entry = self.hosts["a"].process.as_ref();
+        process.joins_at <= self.now
+            && entry.is_none_or(|entry| understands(&entry.gossip, &process.gossip))
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &'static str> {
+        self.hosts.iter().filter(|(_, host)| host.role == Role::Voter).map(|(name, _)| *name)
+    }
+
+    fn has_quorum_without(&self, lost: &str) -> bool {
+        let alive = self.voters().filter(|name| *name != lost && self.is_alive(name)).count();
+        alive > self.voters().count() / 2
+    }
+
+    fn successor(&self, of: &str) -> Option<&'static str> {
+        self.voters().find(|name| {
+            *name != of && self.is_alive(name) && self.hosts[name].drained_at.is_none()
+        })
+    }
+
+    fn elect(&mut self, leader: Option<&'static str>) {
+        self.work_moves += u32::from(leader.is_some());
+        self.work_started_at = self.now;
+        self.leader = leader;
+    }
+
+    fn service_successor(&self) -> Option<usize> {
+        let is_ready = |name: &&str| self.is_alive(name) && self.hosts[name].drained_at.is_none();
+        Some(1 + self.service.iter().skip(1).position(is_ready)?)
+    }
+
+    /// Lets the cluster react to the last request and to the time, and checks that it works.
+    fn advance(&mut self) {
+        if !self.has_quorum_without("") {
+            assert!(self.allows_outage, "the quorum is lost\n{}", self.output);
+            self.leader = None;
+        } else if self.leader.is_none_or(|leader| !self.is_alive(leader)) {
+            self.elect(self.successor(""));
+        }
+
+        if let Some(holder) = self.service.first()
+            && self.hosts[holder].drained_at.is_some_and(|at| at + DELAY <= self.now)
+            && let Some(successor) = self.service_successor()
+        {
+            self.service.swap(0, successor);
+        }
+
+        let hosts = self.hosts.iter().filter(|(name, _)| !self.expelled.contains(name));
+        let rings: Vec<_> =
+            hosts.filter_map(|(_, host)| Some(&host.process.as_ref()?.gossip)).collect();
+        for receiver in &rings {
+            let is_connected = rings.iter().all(|sender| understands(receiver, sender));
+            assert!(is_connected, "the cluster is partitioned\n{}", self.output);
+        }
+    }
+
+    fn status(&self, name: &str) -> Result<Vec<u8>, Error> {
+        let host = &self.hosts[name];
+        let process = host.process.as_ref().ok_or_else(|| failed("no node is listening"))?;
+        let leader = self.leader.filter(|_| self.is_alive(name));
+        let mut status = StatusResponse {
+            node_id: name.to_owned(),
+            is_leader: leader == Some(name),
+            leader_id: leader.map(str::to_owned),
+            work: Some(WorkInfo { command: Some("app".to_owned()), ..WorkInfo::default() }),
+            gossip: process.gossip.clone(),
+            summary: leader.map(|leader| self.summary(leader)),
+            pid: 7,
+            ..StatusResponse::default()
+        };
+        status.config_version.hash.clone_from(&process.config.hash);
+        status.config_version.path = (!host.is_joined).then(|| CONFIG.to_owned());
+
+        for (&other, other_host) in &self.hosts {
+            let alive = self.is_alive(other);
+            if other != name {
+                let peer = KnownPeer { is_alive: alive, ..KnownPeer::default() };
+                status.all_peers.insert(other.to_owned(), peer);
+            }
+            if other_host.role == Role::Voter {
+                let ineligible = other_host.drained_at.map(|_| "drained".to_owned());
+                let voter =
+                    VoterInfo { alive, is_self: other == name, ineligible, ..VoterInfo::default() };
+                status.voters.insert(other.to_owned(), voter);
+            }
+        }
+
+        let Config { hash, voters, .. } = Config::clone(&process.config);
+        let on_disk = Config { hash, voters, ..Config::clone(&parse(&host.files[CONFIG])) };
+        let has_drained_voter = status.voters.values().any(|voter| voter.ineligible.is_some());
+        for (code, applies) in [
+            ("drained", has_drained_voter),
+            ("drained", host.role != Role::Voter && host.drained_at.is_some()),
+            ("file_changed", on_disk != *process.config),
+        ] {
+            if applies {
+                status.problems.push(Problem { code: code.to_owned(), ..Problem::default() });
+            }
+        }
+        Ok(json(&status))
+    }
+
+    fn summary(&self, leader: &str) -> Summary {
+        let is_failing =
+            self.hosts[leader].process.as_ref().is_some_and(|it| fails_check(&it.config));
+        let state = match (self.is_work_stopped, is_failing) {
+            (true, _) => WorkState::Stopped,
+            (false, true) => WorkState::Unhealthy,
+            (false, false) => WorkState::Serving,
+        };
+        let work = WorkSummary {
+            state,
+            program: Some("app".to_owned()),
+            running_seconds: Some((self.now - self.work_started_at).as_secs_f64()),
+            ..WorkSummary::default()
+        };
+        Summary { leader_id: leader.to_owned(), work: Some(work), ..Summary::default() }
+    }
+
+    fn voter_list(&self) -> VotersResponse {
+        let mut list =
+            VotersResponse { leader_id: self.leader.map(str::to_owned), ..Default::default() };
+        for name in self.voters() {
+            let state = if self.is_alive(name) { "alive" } else { "dead" }.to_owned();
+            list.voters.push(VoterEntry {
+                node_id: name.to_owned(),
+                state,
+                ..VoterEntry::default()
+            });
+            if !self.has_quorum_without(name) || self.successor(name).is_none() {
+                list.indispensable.push(name.to_owned());
+            }
+        }
+        for (name, _) in self.hosts.iter().filter(|(_, host)| host.role == Role::Standby) {
+            list.standbys
+                .push(StandbyEntry { node_id: (*name).to_owned(), ..StandbyEntry::default() });
+        }
+        list
+    }
+
+    fn locks(&self) -> LocksResponse {
+        let mut locks = LocksResponse::default();
+        let Some((holder, waiters)) = self.service.split_first() else { return locks };
+        let successor = self.service_successor().map(|index| self.service[index].to_owned());
+        locks.locks.push(LockInfo {
+            lock: "web".to_owned(),
+            holder: (*holder).to_owned(),
+            waiting: waiters.iter().map(|&name| name.to_owned()).collect(),
+            ttl_seconds: Some(3.4),
+            ..LockInfo::default()
+        });
+        locks.services.push(ServiceInfo {
+            lock: "web".to_owned(),
+            health: Some("passing".to_owned()),
+            candidates: Vec::from_iter(
+                successor.clone().map(|node| CandidateInfo { node, ..CandidateInfo::default() }),
+            ),
+            successor,
+            ..ServiceInfo::default()
+        });
+        locks
+    }
+
+    fn read(&self, name: &str, request: Request<'_>) -> Option<Result<Vec<u8>, Error>> {
+        let host = &self.hosts[name];
+        Some(match request {
+            Request::Lock | Request::CheckWritable(_) => Ok(Vec::new()),
+            Request::Status(None) => self.status(name),
+            Request::Status(Some(other)) => self.status(other.as_str()),
+            Request::Voters => Ok(json(&self.voter_list())),
+            Request::Locks if self.leader.is_none() => Err(failed("there is no leader")),
+            Request::Locks => Ok(json(&self.locks())),
+            Request::Service => Ok(match (&host.process, host.has_failed) {
+                (Some(_), _) => b"MainPID=7\nActiveState=active".to_vec(),
+                (None, true) => b"MainPID=0\nActiveState=failed".to_vec(),
+                (None, false) => b"MainPID=0\nActiveState=inactive".to_vec(),
+            }),
+            Request::KeyFileOption(_) => Ok(KEYS.into()),
+            Request::Read(path) => Ok(host.files.get(path).cloned().unwrap_or_default().into()),
+            Request::CheckConfig { contents, .. }
+                if contents.ends_with(format!("# not on {name}").as_bytes()) =>
+            {
+                Err(failed("the node on this machine would not start"))
+            }
+            Request::CheckHealth { check, .. }
+                if check.probe == Probe::Http(BAD_URL.parse().unwrap()) =>
+            {
+                Err(failed("connection refused"))
+            }
+            Request::CheckConfig { .. } | Request::CheckHealth { .. } => Ok(Vec::new()),
+            _ => return None,
+        })
+    }
+
+    fn change(&mut self, name: &'static str, request: Request<'_>) -> Result<(), Error> {
+        self.changes.push(self.requests);
+        self.idle_sleeps = 0;
+        let now = self.now;
+        let can_move_service =
+            self.service.first() == Some(&name) && self.service_successor().is_some();
+        let successor = self.successor(name);
+        let host = self.hosts.get_mut(name).unwrap();
+
+        match request {
+            Request::StepDown => {
+                assert_eq!(self.leader, Some(name));
+                self.elect(Some(successor.ok_or_else(|| failed("no successor is ready"))?));
+            }
+            Request::Drain => host.drained_at = Some(now),
+            Request::Resume if host.process.is_none() => {
+                return Err(failed("no node is listening"));
+            }
+            Request::Resume => host.drained_at = None,
+            Request::ReloadKeys => host.reload(),
+            Request::Restart => {
+                let is_harmless = !can_move_service || host.process.is_none();
+                assert!(is_harmless, "{name} restarts with a lock that could have moved");
+                host.restarts += 1;
+                host.start(now + DELAY);
+                if host.has_failed {
+                    return Err(failed("the service has failed"));
+                }
+            }
+            Request::Write { path, contents, .. } => {
+                host.files.insert(path.to_owned(), String::from_utf8(contents.to_vec()).unwrap());
+            }
+            Request::Remove(path) => drop(host.files.remove(path)),
+            _ => unreachable!(),
+        }
+        Ok(())
+    }
+}
+
+impl Environment for Model {
+    fn connect(&self, route: &Route) -> Result<Box<dyn Session>, Error> {
+        let mut state = self.state();
+        let name = match route {
+            Route::Local => "a",
+            Route::Ssh(destination) => &destination.host,
+        };
+        state.logins.push(name.to_owned());
+
+        let name = state.aliases.get(name).copied().unwrap_or(name);
+        match state.hosts.get_key_value(name) {
+            Some((name, host)) if host.has_sshd => Ok(Box::new(ModelSession(self.clone(), name))),
+            _ => Err(Error::Disconnected("connection refused".to_owned())),
+        }
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.state().now
+    }
+
+    fn sleep(&self, duration: Duration) {
+        // Time speeds up while nothing changes, or long waits would dominate the time of the tests.
+        let mut state = self.state();
+        state.idle_sleeps += 1;
+        let factor = 5 * state.idle_sleeps.pow(2);
+        state.now += duration * factor;
+        state.advance();
+    }
+
+    fn print(&self, text: &str) {
+        self.state().output += &format!("{text}\n");
+    }
+
+    fn confirm(&self, _question: &str) -> Option<bool> {
+        self.state().answer
+    }
+}
+
+struct ModelSession(Model, &'static str);
+
+impl Session for ModelSession {
+    fn send(&self, request: Request<'_>) -> Result<Vec<u8>, Error> {
+        let Self(model, name) = self;
+        let mut state = model.state();
+        let disconnection = Error::Disconnected("broken pipe".to_owned());
+        if state.disconnected.contains(name) {
+            return Err(disconnection);
+        }
+
+        state.requests += 1;
+        let fault =
+            state.fault.filter(|(number, _)| *number == state.requests).map(|(_, fault)| fault);
+        if fault == Some(Fault::Fails) {
+            return Err(failed("injected failure"));
+        }
+        let result = match state.read(name, request) {
+            Some(result) => result,
+            None => {
+                let result = state.change(name, request);
+                state.advance();
+                result.map(|()| Vec::new())
+            }
+        };
+
+        match fault {
+            Some(Fault::Disconnects) => state.disconnected.push(name),
+            Some(Fault::Interrupts) => state.disconnected = state.hosts.keys().copied().collect(),
+            Some(Fault::Fails) | None => return result,
+        }
+        Err(disconnection)
+    }
+}
+
+/// Runs `rollout` on a new model for each fault of each request, repeats it, and has `verify` judge the
+/// result. An interruption is tried after each change, because a read leaves the same state.
+pub fn fail_every_step(
+    new_model: impl Fn() -> Model,
+    rollout: impl Fn(&Model) -> Result<(), Failure>,
+    verify: impl Fn(&State, Fault, Result<(), Failure>),
+) {
+    let reference = new_model();
+    let _ = rollout(&reference);
+    let State { requests, ref changes, .. } = *reference.state();
+    assert!(changes.len() >= 10, "{changes:?}");
+
+    for number in 1..=requests {
+        let faults: &[Fault] = match (changes.contains(&number), number % 2) {
+            (true, _) => &[Fault::Fails, Fault::Disconnects, Fault::Interrupts],
+            (false, 0) => &[Fault::Fails],
+            (false, _) => &[Fault::Disconnects],
+        };
+        for &fault in faults {
+            println!("request {number}: {fault:?}");
+            let model = new_model();
+            model.state().fault = Some((number, fault));
+            let mut result = rollout(&model);
+            if result.is_err() {
+                result = rollout(&model);
+            }
+            verify(&model.state(), fault, result);
+        }
+    }
+}
+
+#[track_caller]
+pub fn assert_fails(result: Result<(), Failure>, exit: Exit, expected: &str) {
+    let failure = result.unwrap_err();
+    assert!(failure.exit == exit && failure.message.contains(expected), "{failure:?}");
+}
