@@ -161,6 +161,7 @@ impl Cluster {
                 .map(|(_, name)| Peer { id: id(name), address: Some(address(name)) })
                 .collect(),
             bootstraps_alone: false,
+            is_exposed: false,
             listed_ips: BTreeSet::new(),
             voter_count: 0,
             has_key: false,

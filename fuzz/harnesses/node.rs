@@ -151,6 +151,7 @@ fn params(bytes: &mut Bytes<'_>) -> Params {
             .map(|name| Peer { id: id(name), address: (*name != "o2").then(|| address(name)) })
             .collect(),
         bootstraps_alone: false,
+        is_exposed: false,
         listed_ips: BTreeSet::new(),
         voter_count: 0,
         has_key: flags & 16 == 16,

@@ -20,6 +20,9 @@ pub struct Setup {
     pub voter_count: u8,
     /// Whether this is the first start of a cluster that should grow beyond its configured voters.
     pub bootstraps_alone: bool,
+    /// Whether the configured voters would gossip on public addresses without a key. Only an
+    /// operator may then bootstrap the cluster.
+    pub is_exposed: bool,
     /// Every other configured host.
     pub peers: Vec<Peer>,
     /// Every IP address that the configuration spells out, including the further ones of an address

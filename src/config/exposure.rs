@@ -9,20 +9,32 @@ use ringrift_wire::NodeId;
 use super::{Config, is_private};
 
 impl Config {
-    /// Returns those of `voters` that are at a public address, unless the configuration names a key
-    /// or allows that.
+    /// Returns whether the configuration has neither a key nor `allow_public_plaintext`.
     ///
     /// A key counts whatever `gossip.plaintext` says, because the cluster is then on its way to
     /// encryption.
+    #[must_use]
+    pub const fn forbids_public_voters(&self) -> bool {
+        self.gossip.key_file.is_none() && !self.allow_public_plaintext
+    }
+
+    /// Returns those of `voters` that are at a public address, if the configuration forbids that.
     #[must_use]
     pub fn exposed_voters(
         &self,
         voters: impl IntoIterator<Item = (NodeId, IpAddr)>,
     ) -> Vec<(NodeId, IpAddr)> {
-        if self.gossip.key_file.is_some() || self.allow_public_plaintext {
+        if !self.forbids_public_voters() {
             return Vec::new();
         }
         voters.into_iter().filter(|(_, ip)| !is_private(*ip)).collect()
+    }
+
+    /// Like [`Self::exposed_voters`], for the voters in the file whose first address is an IP address.
+    #[must_use]
+    pub fn exposed_listed_voters(&self) -> Vec<(NodeId, IpAddr)> {
+        let first_address = |id: &NodeId| Some((*id, self.hosts.get(id)?.address.ip()?));
+        self.exposed_voters(self.voters.iter().filter_map(first_address))
     }
 }
 
@@ -47,6 +59,20 @@ mod tests {
             "gossip: {key_file: /k, plaintext: send}",
         ] {
             assert_eq!(config(remedy).exposed_voters(voters), [], "{remedy}");
+        }
+    }
+
+    #[test]
+    fn only_the_first_address_of_a_voter_counts() {
+        for (hosts, is_exposed) in [
+            ("a: 203.0.113.1", true),
+            ("a: {address: [203.0.113.1, 100.64.0.1]}", true),
+            ("a: {address: [100.64.0.1, 203.0.113.1]}", false),
+            ("a: {tailscale_ip: 100.64.0.1, ssh_host: 203.0.113.1}", false),
+            ("a: a.example, worker: 203.0.113.2", false),
+        ] {
+            let exposed = config(&format!("hosts: {{{hosts}}}")).exposed_listed_voters();
+            assert_eq!(!exposed.is_empty(), is_exposed, "{hosts}");
         }
     }
 

@@ -66,13 +66,13 @@ impl SystemResolver {
 
 /// A blocking resolver, which queries Tailscale at most once.
 #[derive(Debug, Default)]
-pub(super) struct BlockingResolver {
+pub struct BlockingResolver {
     tailscale: OnceCell<Option<Tailscale>>,
 }
 
 impl BlockingResolver {
     /// Returns the addresses of a name, or an empty list if it does not resolve.
-    pub(super) fn look_up(&self, name: &str, port: u16) -> Vec<IpAddr> {
+    pub fn look_up(&self, name: &str, port: u16) -> Vec<IpAddr> {
         let resolved = look_up_in_system(name, port);
         if !resolved.is_empty() {
             return resolved;

@@ -217,6 +217,8 @@ fn config_from_status(status: &StatusResponse) -> Value {
         "voters": status.voter_node_ids,
         "election": { "lease_memory": status.lease_memory },
         "membership": { "open": true },
+        // That is for the files of the other nodes to decide.
+        "allow_public_plaintext": true,
         "hosts": hosts,
         // Otherwise clients could bypass the cluster's restrictions by connecting to this node.
         "http": status.http,

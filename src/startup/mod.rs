@@ -4,6 +4,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `check` | decides whether a configuration would work, for `check` |
+//! | `exposure` | refuses a new cluster on public addresses without a key |
 //! | `join` | fetches the configuration from a running node, for `run --join` |
 //! | `labels` | reads the node's labels |
 //! | `node` | starts a node, for `run` and `exec` |
@@ -12,6 +13,7 @@
 //! | `trust` | checks that no other user could have written the hooks |
 
 pub mod check;
+pub mod exposure;
 pub mod join;
 pub mod labels;
 pub mod node;

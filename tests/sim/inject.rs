@@ -109,6 +109,7 @@ impl World {
                 .map(|peer| Peer { id: self.hosts[peer].id, address: Some(address(peer)) })
                 .collect(),
             bootstraps_alone: false,
+            is_exposed: false,
             listed_ips: BTreeSet::new(),
             voter_count: options.voter_count,
             has_key: options.has_key,

@@ -106,6 +106,7 @@ pub(crate) fn setup(me: NodeId, process: u64, params: &Params) -> Setup {
         initial_voters: params.static_ranks.keys().copied().collect(),
         voter_count: 0,
         bootstraps_alone: false,
+        is_exposed: false,
         listed_ips: BTreeSet::new(),
         peers: Vec::new(),
         has_key: false,

@@ -173,6 +173,7 @@ fn bootstrap_reason(bootstrap: &BootstrapStatus) -> String {
         bootstrap_node,
         has_majority,
         needs_confirmation,
+        is_exposed,
     } = bootstrap;
     if !mismatched.is_empty() {
         return format!(
@@ -191,6 +192,14 @@ fn bootstrap_reason(bootstrap: &BootstrapStatus) -> String {
                  cut off from its cluster, run `ringrift-p2p check --net`. If all voters have lost their \
                  data, run `ringrift-p2p voters init` on {bootstrap_node}, which starts a new cluster \
                  without the old one's locks or `work stop`"
+            );
+        }
+        if *is_exposed {
+            return format!(
+                "there is no cluster yet, because voters have public addresses and there is no gossip \
+                 key. On every node, set `gossip.key_file` to a key from `ringrift-p2p keygen`, or \
+                 `allow_public_plaintext: true` if a firewall protects the port, and restart it. To \
+                 restore a cluster as it was, run `sudo ringrift-p2p voters init` on {bootstrap_node}"
             );
         }
         return format!("there is no cluster yet: {bootstrap_node} is about to bootstrap it");

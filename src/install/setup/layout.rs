@@ -16,7 +16,7 @@ use crate::config::local_addrs::machine_has;
 use crate::config::{self, Config, Env, SERVICE_USER};
 use crate::exit::Failure;
 use crate::install::durable::ENABLED_UNITS;
-use crate::install::restart;
+use crate::install::restart::{self, Service};
 use crate::net::bind_addr;
 use crate::node_client::target::local;
 use crate::store;
@@ -270,6 +270,14 @@ impl Layout {
     pub(super) fn running_node(&self) -> Option<StatusResponse> {
         let node = local(Some(&self.config)).or_else(|_| local(None)).ok()?;
         node.read("/status").ok().map(|(_, status)| status)
+    }
+
+    /// Returns whether nothing suggests that a node has run here, apart from its data directory. The
+    /// manifest also marks a restore, because a backup includes it.
+    pub(super) fn is_new_installation(&self) -> bool {
+        let has_data_elsewhere =
+            || Service::find().is_some_and(|service| service.location_override().is_some());
+        !self.manifest.exists() && self.running_node().is_none() && !has_data_elsewhere()
     }
 
     /// Returns the command that invokes the installed binary.

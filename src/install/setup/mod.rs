@@ -100,11 +100,17 @@ use self::supplied_file::SuppliedFile;
 use self::work::WorkPlan;
 use super::durable::sync_paths;
 use super::staged_file::reset_umask;
-use crate::config;
 use crate::config::local::LocalNode;
+use crate::config::{self, Env};
 use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
+use crate::startup::exposure;
 use crate::terminal::print;
+
+/// Returns whether `setup` would treat this machine as a new installation.
+pub fn is_new_installation() -> bool {
+    Layout::find().is_ok_and(|layout| layout.is_new_installation())
+}
 
 /// Sets up this machine, or removes it with `--remove`.
 ///
@@ -184,6 +190,10 @@ fn plan_changes(
     }
     let installed = config::load(&layout.config).ok().map(|loaded| loaded.config);
     if let Some(config) = plan.new_config.as_ref().or(installed.as_ref()) {
+        if config.forbids_public_voters() && layout.is_new_installation() {
+            exposure::check_new_node(config, plan.name, &Env::from_process())
+                .map_err(Failure::nothing_changed)?;
+        }
         work_steps.extend(work::volumes::steps(layout, work, config, plan.name)?);
     }
     if let Some(step) = member_step {

@@ -150,7 +150,7 @@ impl SingleNode {
 /// A machine may boot before the switch or DHCP server that provides its address.
 #[test]
 fn service_waits_for_its_own_address() {
-    let host = SingleNode::new("address: 192.0.2.7");
+    let host = SingleNode::new("address: 10.0.2.7");
     // An interactive start fails immediately, with the exit status on which systemd retries.
     let mut interactive = host.start("exit 1", &[]);
     assert_eq!(interactive.wait().code(), Some(69));
@@ -162,8 +162,8 @@ fn service_waits_for_its_own_address() {
     let _manager = UnixDatagram::bind(host.notify_socket()).unwrap();
     let node = host.start("exit 1", &[]);
     wait_until_waiting_for_address(&node);
-    host.net.ip("address add 192.0.2.7/32 dev lo");
-    wait_for("the node", || host.serves_leader("192.0.2.7").then_some(()));
+    host.net.ip("address add 10.0.2.7/32 dev lo");
+    wait_for("the node", || host.serves_leader("10.0.2.7").then_some(()));
 }
 
 fn wait_until_waiting_for_address(node: &Process) {

@@ -142,3 +142,27 @@ fn lack_of_a_quorum_does_not_vouch_for_a_public_address() {
     assert!(reason.contains("voters add v3=203.0.113.3:8770"), "{reason}");
     assert!(reason.contains("any machine can call itself v3"), "{reason}");
 }
+
+#[test]
+fn exposed_voters_bootstrap_only_on_command_and_then_keep_running() {
+    let text = "voters: [v1, v2, v3]\nhosts: {v1: 10.0.0.1, v2: 10.0.0.2, v3: 198.51.100.3}";
+    let mut net = Net::new(config::parse(text).unwrap().config, 1);
+    let addresses = ["10.0.0.1:8770", "10.0.0.2:8770", "198.51.100.3:8770"].map(addr);
+    for (name, address) in ["v1", "v2", "v3"].into_iter().zip(addresses) {
+        net.start(name, address, None);
+    }
+    net.run(SECOND * 30);
+    for node in 0..3 {
+        let status = net.node(node).status(net.now);
+        assert!(status.voter_set.is_empty());
+        assert!(status.no_leader_reason.contains("allow_public_plaintext"));
+    }
+
+    net.command(0, Command::StartWithout { missing: Vec::new() });
+    net.wait_for_leader();
+
+    // A voter that has lost its disk joins again.
+    net.kill(0);
+    let rebuilt = net.start("v1", addresses[0], None);
+    assert!(net.run_until(SECOND * 60, |net| net.node(rebuilt).core().is_voter()).is_some());
+}

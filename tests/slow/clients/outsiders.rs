@@ -1,4 +1,4 @@
-//! Clients on a public network, against nodes with the access settings that `setup` writes.
+//! Clients on a public network, against nodes with the default access settings.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -115,6 +115,7 @@ fn voter_reads_although_it_connects_from_another_address() {
         if has_key {
             cluster.encrypt();
         } else {
+            cluster.config.append("allow_public_plaintext: true\n");
             for address in [0, 1].map(|node| cluster.address(node)) {
                 let with_bind = format!("{address}\n    bind: {address}\n");
                 cluster.config.replace(&format!("{address}\n"), &with_bind);

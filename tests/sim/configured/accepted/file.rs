@@ -229,6 +229,8 @@ impl File {
 
         if self.has_key {
             text += "gossip.key_file: /etc/ringrift/key\n";
+        } else if self.network == Network::Ipv6 {
+            text += "allow_public_plaintext: true\n";
         }
         if self.workload == Workload::Hooks {
             text += "hooks.on_gain: [start]\nhooks.on_lose: [stop]\n";

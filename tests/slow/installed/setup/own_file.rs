@@ -27,7 +27,7 @@ fn file_is_installed_unchanged_and_never_replaced() {
     assert!(!a.run("ls /etc/ringrift").0);
 
     let output = a.run_ok(INSTALL);
-    assert!(output.contains("not encrypted") && output.contains("gossip: {key_file:"), "{output}");
+    assert!(output.contains("not encrypted"), "{output}");
     a.run_ok(&format!("cmp mine.yaml {CONFIG}"));
     a.run_ok("sha256sum -c /etc/ringrift/made-by-setup");
     let mut node = a.start(&output);
