@@ -160,6 +160,7 @@ part_debian_13() {
   run_tests cargo test --test slow coordinator::firewall:: -- --ignored
   run_tests cargo test --test slow anacron::script_finds_midnight -- --ignored
   run_tests cargo test --test slow variables_that_systemd_ignores -- --ignored
+  run_tests cargo test --test slow setup::environment:: -- --ignored
   # The root has no container engine.
   run_tests cargo test --test slow pasting:: -- --ignored --skip containers:: --skip failed_commands
   run_tests cargo test --test tailnet fleet::guide:: -- --ignored

@@ -31,6 +31,8 @@ pub mod api;
 #[doc(hidden)]
 pub mod attempt;
 mod connection;
+#[doc(hidden)]
+pub mod environment_file;
 mod events;
 #[doc(hidden)]
 pub mod http;

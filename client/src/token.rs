@@ -13,20 +13,19 @@ use std::env;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use super::environment_file::{self, EnvironmentFile};
 use super::text::{self, only_line, strip_quotes, trimmed};
 
 /// The environment variable that holds the token.
 pub const VARIABLE: &str = "RINGRIFT_CLUSTER_AUTH_TOKEN";
 
-const FILE_VARIABLE: &str = "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE";
-const HOME_FILE: &str = ".ringrift/cluster_auth_token";
+/// The environment variable that names a file with the token.
+pub const FILE_VARIABLE: &str = "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE";
 
-/// The `EnvironmentFile=` of the node's systemd unit, which cron jobs do not inherit.
-const SERVICE_ENVIRONMENT: &str = "/etc/default/ringrift-p2p";
+const HOME_FILE: &str = ".ringrift/cluster_auth_token";
 
 const MAX_TOKEN_BYTES: usize = 512;
 const MAX_FILE_BYTES: u64 = 4_096;
-const MAX_ENVIRONMENT_BYTES: u64 = 1 << 20;
 
 /// The admin token. `Debug` does not reveal it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,11 +117,12 @@ impl Sources {
         }
     }
 
-    /// Parses the `NAME=value` lines of an environment file. The last assignment wins.
-    fn from_environment_file(text: &str) -> Self {
+    /// Reads the service's environment file, which cron jobs do not inherit.
+    fn from_environment_file(file: &EnvironmentFile) -> Self {
+        let variable = |name| file.get(name).filter(|value| !value.trim().is_empty());
         Self {
-            value: last_assignment(text, VARIABLE),
-            file: last_assignment(text, FILE_VARIABLE).map(PathBuf::from),
+            value: variable(VARIABLE).map(str::to_owned),
+            file: variable(FILE_VARIABLE).map(|path| PathBuf::from(strip_quotes(path))),
             home: None,
         }
     }
@@ -135,15 +135,14 @@ impl Sources {
 pub fn find() -> Result<Option<Token>, TokenError> {
     match Sources::from_process().find()? {
         Some(token) => Ok(Some(token)),
-        None => find_in_environment_file(Path::new(SERVICE_ENVIRONMENT)),
+        None => find_in_environment_file(Path::new(environment_file::PATH)),
     }
 }
 
 fn find_in_environment_file(path: &Path) -> Result<Option<Token>, TokenError> {
-    let Ok(text) = text::read(path, MAX_ENVIRONMENT_BYTES) else { return Ok(None) };
-    Sources::from_environment_file(&text).find().map_err(|error| TokenError {
-        origin: format!("{} (set in {})", error.origin, path.display()),
-        ..error
+    let Ok(bytes) = environment_file::read(path) else { return Ok(None) };
+    Sources::from_environment_file(&EnvironmentFile::parse(&bytes)).find().map_err(|error| {
+        TokenError { origin: format!("{} (set in {})", error.origin, path.display()), ..error }
     })
 }
 
@@ -152,46 +151,6 @@ fn path_from_env(name: &str) -> Option<PathBuf> {
     match value.to_str() {
         Some(text) => Some(PathBuf::from(strip_quotes(text))),
         None => Some(PathBuf::from(value)),
-    }
-}
-
-/// Returns the value that an environment file gives to `name`, unless it is empty.
-fn last_assignment(text: &str, name: &str) -> Option<String> {
-    let mut last = None;
-    for (_, line) in text::lines(text) {
-        if let Some((key, value)) = line.split_once('=')
-            && key.trim() == name
-        {
-            last = Some(value);
-        }
-    }
-    last.map(unquote).filter(|value| !value.is_empty())
-}
-
-/// Removes quotes and backslash escapes as systemd does, so that a client sends what the node was
-/// given.
-fn unquote(value: &str) -> String {
-    let quote = value.trim_start().chars().next();
-    let mut chars = strip_quotes(value).chars().peekable();
-    let mut text = String::new();
-    while let Some(c) = chars.next() {
-        if c == '\\'
-            && let Some(escaped) = chars.next_if(|&next| can_escape(quote, next))
-        {
-            text.push(escaped);
-        } else {
-            text.push(c);
-        }
-    }
-    text
-}
-
-/// Returns whether a backslash escapes `c` in a value that starts with `quote`.
-fn can_escape(quote: Option<char>, c: char) -> bool {
-    match quote {
-        Some('\'') => false,
-        Some('"') => matches!(c, '"' | '\\' | '`' | '$'),
-        _ => true,
     }
 }
 
@@ -210,12 +169,6 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn unescapes_like_systemd() {
-        let values = [r"a\\b", r"'a\b'", r#""a\b""#, r#""a\\b""#];
-        assert_eq!(values.map(unquote), [r"a\b"; 4]);
-    }
-
-    #[test]
     fn reads_the_service_environment_file() {
         let dir = tempfile::tempdir().unwrap();
         let (path, secret) = (dir.path().join("default"), dir.path().join("secret"));
@@ -230,6 +183,7 @@ mod tests {
             find(format!("{VARIABLE}=old\n{VARIABLE} = \"a=b\"\r\n")),
             Ok(Token::new("a=b"))
         );
+        assert_eq!(find(format!("{VARIABLE}='a'\"b\"c\\\nd\n")), Ok(Token::new("abcd")));
         let file_assignment = format!("{FILE_VARIABLE}='{}'\n", secret.display());
         assert_eq!(find(file_assignment.clone()), Ok(Token::new("from-file")));
         assert_eq!(find(format!("{VARIABLE}=direct\n{file_assignment}")), Ok(Token::new("direct")));

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::setup::environment_file;
-
 /// Splits `text` into words, and removes quotes and backslashes as systemd does.
 pub(super) fn split(text: &str) -> Vec<String> {
     let mut words = Vec::new();
@@ -18,7 +16,7 @@ pub(super) fn split(text: &str) -> Vec<String> {
                 quote = Some(character);
                 word.get_or_insert_default();
             }
-            ' ' | '\t' if quote.is_none() => words.extend(word.take()),
+            ' ' | '\t' | '\n' | '\r' if quote.is_none() => words.extend(word.take()),
             _ => word.get_or_insert_default().push(character),
         }
     }
@@ -43,28 +41,43 @@ pub(super) fn expand(command: &str, variables: &BTreeMap<String, String>) -> Vec
     arguments
 }
 
+/// Returns whether an `ExecStart` property starts the binary itself, rather than a wrapper that may
+/// change its environment.
+pub(super) fn is_direct(command: &str) -> bool {
+    command.split_once(" ; argv[]=").is_some_and(|(path, _)| path.ends_with("ringrift-p2p"))
+}
+
+/// Splits an `ExecStart` property into the node's part and the command of `exec`, if there is one.
+pub(super) fn split_off_work(command: &str) -> (&str, Option<&str>) {
+    for (index, separator) in command.match_indices(" -- ") {
+        if command[..index].contains(" exec") {
+            return (&command[..index], Some(&command[index + separator.len()..]));
+        }
+    }
+    (command, None)
+}
+
 /// Returns whether [`expand`] may get the node's own arguments wrong.
 pub(super) fn is_unclear(command: &str, variables: &BTreeMap<String, String>) -> bool {
-    for word in command.split(' ').take_while(|word| *word != "--") {
+    for word in command.split(' ') {
         // systemd has already removed the quoting, so these characters are literal.
         if word.contains(['\\', '"', '\'']) {
             return true;
         }
 
         let Some(name) = word.strip_prefix('$') else { continue };
-        // A variable that is not known here may come from another environment file.
-        let value = variables.get(name.trim_matches(['{', '}']));
-        if value.is_none_or(|value| environment_file::is_unclear(value)) {
+        // A variable that is not known here may come from a file that could not be read.
+        if !variables.contains_key(name.trim_matches(['{', '}'])) {
             return true;
         }
     }
     false
 }
 
-/// Returns the values of a repeatable option. Arguments after `--` belong to another program.
+/// Returns the values of a repeatable option.
 pub(super) fn values_of(option: &str, arguments: &[String]) -> Vec<String> {
     let mut values = Vec::new();
-    let mut arguments = arguments.iter().take_while(|argument| *argument != "--").peekable();
+    let mut arguments = arguments.iter().peekable();
     while let Some(argument) = arguments.next() {
         if argument == option {
             // `systemctl show` omits an empty argument, and ends the command line with `;`.
@@ -90,9 +103,10 @@ mod tests {
         for (command, expected) in [
             ("run $OPTIONS $UNSET --label ${ONE} ;", &["a=x y", "b=it's", "c=1 2"][..]),
             ("run --label  ; ignore_errors=no", &[""]),
-            ("exec -- docker run --label org.example=1 ;", &[]),
+            ("p2p exec -- docker run --label org.example=1 ;", &[]),
         ] {
-            assert_eq!(values_of("--label", &expand(command, &variables)), expected, "{command}");
+            let arguments = expand(split_off_work(command).0, &variables);
+            assert_eq!(values_of("--label", &arguments), expected, "{command}");
         }
     }
 }

@@ -2,15 +2,13 @@
 //! under `exec`.
 
 use rustix::fs::Access;
+use std::env;
 use std::ffi::{OsStr, OsString};
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
 
-use super::command_line;
+use super::environment::Environment;
 use super::sandbox::Sandbox;
-use super::setup::environment_file;
-use super::setup::service::{manager_environment, property};
+use super::setup::service::property;
 use crate::config::Config;
 
 /// The `PATH` that systemd gives a service.
@@ -61,45 +59,17 @@ fn is_created_by_systemd(directory: &Path) -> bool {
     })
 }
 
-/// Returns the `PATH` of the unit whose settings `setting` returns, without the directories that its
-/// sandbox hides. Returns `None` if it cannot be determined.
-pub(super) fn search_path(setting: impl Fn(&str) -> String, sandbox: &Sandbox) -> Option<OsString> {
-    if !setting("ExecSearchPath").is_empty() {
+/// Returns the `PATH` in `environment`, without the directories that `sandbox` hides. Returns `None`
+/// if it cannot be determined.
+pub(super) fn search_path(environment: &Environment, sandbox: &Sandbox) -> Option<OsString> {
+    if environment.is_incomplete {
         return None;
     }
-
-    // As in systemd, the last assignment wins.
-    let mut assignments: Vec<String> = manager_environment().lines().map(str::to_owned).collect();
-    assignments.extend(command_line::split(&setting("Environment")));
-    for file in environment_files(&property("EnvironmentFiles")) {
-        match fs::read(file) {
-            Ok(bytes) => {
-                assignments.extend(String::from_utf8_lossy(&bytes).lines().map(str::to_owned));
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound && file == environment_file::PATH => {
-            }
-            // Any other name may be a pattern, or that of a file that is created at each start.
-            Err(_) => return None,
-        }
-    }
-
-    let variables = environment_file::parse(assignments.iter().map(String::as_str));
-    let path = variables.get("PATH").map_or(DEFAULT_PATH, String::as_str);
-    if environment_file::is_unclear(path) {
-        return None;
-    }
+    let path = environment.get("PATH").unwrap_or(DEFAULT_PATH);
 
     // A mount of its own may show the service a part of a hidden directory.
     let is_visible = |entry: &PathBuf| sandbox.has_own_mounts || !sandbox.hides_contents(entry);
     env::join_paths(env::split_paths(path).filter(is_visible)).ok()
-}
-
-/// Returns the paths in the property `EnvironmentFiles`, which is empty until the unit is installed.
-fn environment_files(property: &str) -> Vec<&str> {
-    if property.is_empty() {
-        return vec![environment_file::PATH];
-    }
-    property.lines().map(|line| line.rsplit_once(" (").map_or(line, |(path, _)| path)).collect()
 }
 
 /// Checks the program of `command`, which is what `systemctl show` prints after `exec --`.

@@ -2,15 +2,12 @@
 //!
 //! See systemd.syntax(7) for quoting, systemd.unit(5) for `%` and systemd.service(5) for `$`.
 
+use ringrift_client::environment_file;
 use std::ffi::OsStr;
 
 /// Returns `word` if systemd considers it valid UTF-8, which excludes Unicode's noncharacters.
 pub(super) fn as_text(word: &OsStr) -> Option<&str> {
-    word.to_str().filter(|text| !text.contains(is_noncharacter))
-}
-
-fn is_noncharacter(c: char) -> bool {
-    matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe
+    environment_file::as_text(word.as_encoded_bytes())
 }
 
 /// Protects one word from splitting, unescaping and specifier expansion.

@@ -2,7 +2,6 @@
 
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use rustix::io::Errno;
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,12 +9,12 @@ use std::path::Path;
 
 use super::layout::is_read_only;
 use super::steps::Step;
-use crate::config::scalar::strip_quotes;
 use crate::config::token;
+use crate::install::environment::parse;
 use crate::system::accounts::uid_and_gid;
 use crate::system::entry::Entry;
 
-pub const PATH: &str = "/etc/default/ringrift-p2p";
+pub use ringrift_client::environment_file::PATH;
 
 /// Tells clients which user's listener may receive the admin token.
 const USER_VARIABLE: &str = "RINGRIFT_NODE_USER";
@@ -26,25 +25,6 @@ const COMMENT: &str = "# The UID of the node on this machine, recorded by `ringr
 /// Enough bytes for the comment and the assignment.
 const RECORD_LEN: u64 = 128;
 
-/// Parses assignments of the form `NAME=VALUE`. As in systemd, the last one wins.
-pub fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, String> {
-    let mut variables = BTreeMap::new();
-    for line in lines.map(str::trim) {
-        if !line.starts_with(['#', ';'])
-            && let Some((name, value)) = line.split_once('=')
-        {
-            variables.insert(name.trim().to_owned(), strip_quotes(value.trim()).to_owned());
-        }
-    }
-    variables
-}
-
-/// Returns whether systemd may read a value differently than [`parse`] has, because it has an
-/// escape or continues on the next line.
-pub fn is_unclear(value: &str) -> bool {
-    value.contains('\\') || value.starts_with(['"', '\''])
-}
-
 /// Returns a warning if the environment file at `path` has a token that every user can read.
 /// Access for a group is taken to be deliberate.
 pub fn exposed_token_warning(path: &Path) -> Option<String> {
@@ -52,10 +32,11 @@ pub fn exposed_token_warning(path: &Path) -> Option<String> {
         return None;
     }
 
-    let variables = parse(String::from_utf8_lossy(&fs::read(path).ok()?).lines());
-    let name = [token::VARIABLE, token::READ_VARIABLE]
-        .into_iter()
-        .find(|name| variables.get(*name).is_some_and(|value| !value.is_empty()))?;
+    // A token is exposed even if systemd ignores its line.
+    let assignments = parse(&fs::read(path).ok()?).assignments;
+    let name = [token::VARIABLE, token::READ_VARIABLE].into_iter().find(|name| {
+        assignments.iter().any(|line| line.name.ends_with(name) && !line.value.is_empty())
+    })?;
     Some(format!(
         "every user of this machine can read {name} in {0}: run `sudo chmod 600 {0}`, and consider \
          changing the token",
@@ -70,13 +51,13 @@ pub fn exposed_token_warning(path: &Path) -> Option<String> {
 pub(super) fn record_node_user(user: String) -> Option<Step> {
     let path = Path::new(PATH);
     let text = match fs::read(path) {
-        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         Err(_) => return None,
     };
 
     let uid = uid_and_gid(&user).ok().map(|(uid, _)| uid);
-    if !needs_record(&text, uid) || is_read_only(path) {
+    if !needs_record(&text, uid) || !can_take_record(&text) || is_read_only(path) {
         return None;
     }
 
@@ -92,16 +73,30 @@ pub(super) fn record_node_user(user: String) -> Option<Step> {
 
 /// Returns whether `setup` has recorded a UID other than `uid`.
 pub(super) fn records_other_user(uid: u32) -> bool {
-    let text = fs::read_to_string(PATH).unwrap_or_default();
-    parse(text.lines()).contains_key(USER_VARIABLE) && needs_record(&text, Some(uid))
+    let text = fs::read(PATH).unwrap_or_default();
+    parse(&text).get(USER_VARIABLE).is_some() && needs_record(&text, Some(uid))
 }
 
 /// Returns whether `text` names no user, or has a recorded UID other than `uid`, as it may if it was
 /// copied from another machine.
-fn needs_record(text: &str, uid: Option<u32>) -> bool {
-    let variables = parse(text.lines());
-    let Some(value) = variables.get(USER_VARIABLE) else { return true };
-    text.contains(&format!("{COMMENT}\n{USER_VARIABLE}={value}\n")) && value.parse().ok() != uid
+fn needs_record(text: &[u8], uid: Option<u32>) -> bool {
+    let file = parse(text);
+    let Some(value) = file.get(USER_VARIABLE) else { return true };
+    let record = format!("{COMMENT}\n{USER_VARIABLE}={value}\n");
+    String::from_utf8_lossy(text).contains(&record) && value.parse().ok() != uid
+}
+
+/// Returns whether a record after `text` would take effect without changing any value. After an open
+/// quote it would not, and each run of `setup` would append another.
+fn can_take_record(text: &[u8]) -> bool {
+    let extended = parse(&[text, separator(text).as_bytes(), b"A=0"].concat());
+    let is_accepted = extended.accepted().next_back().is_some_and(|last| last.name == "A");
+    is_accepted && extended.assignments.len() > parse(text).assignments.len()
+}
+
+/// Returns what ends the last line of `text`, unless it has ended.
+fn separator(text: &[u8]) -> &'static str {
+    if text.is_empty() || text.ends_with(b"\n") { "" } else { "\n" }
 }
 
 /// Opens the file for appending, which keeps its mode, its owner and any link to it, and reserves
@@ -119,9 +114,8 @@ fn open_for_record(path: &Path) -> io::Result<File> {
 }
 
 /// Appends lines to a file that contains `text`.
-fn append(mut file: File, text: &str, lines: &str) -> io::Result<()> {
-    let separator = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
-    file.write_all(format!("{separator}{lines}\n").as_bytes())?;
+fn append(mut file: File, text: &[u8], lines: &str) -> io::Result<()> {
+    file.write_all(format!("{}{lines}\n", separator(text)).as_bytes())?;
     file.sync_all()
 }
 
@@ -130,19 +124,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_empty_values_and_skips_comments() {
-        let variables = parse("#A=1\n ;A=2\nB=x\nB=\r\nC=\"a=b\"".lines());
-        let expected = [("B", ""), ("C", "a=b")].map(|(name, value)| (name.into(), value.into()));
-        assert_eq!(variables, expected.into());
+    fn only_a_recorded_uid_is_corrected() {
+        let recorded = format!("{COMMENT}\n{USER_VARIABLE}=994\n");
+        assert!(needs_record(b"#RINGRIFT_NODE_USER=1\n", Some(994)));
+        assert!(!needs_record(recorded.as_bytes(), Some(994)));
+        assert!(needs_record(recorded.as_bytes(), Some(995)));
+        assert!(!needs_record(format!("{recorded}{USER_VARIABLE}=tunnel\n").as_bytes(), Some(995)));
     }
 
     #[test]
-    fn only_a_recorded_uid_is_corrected() {
-        let recorded = format!("{COMMENT}\n{USER_VARIABLE}=994\n");
-        assert!(needs_record("#RINGRIFT_NODE_USER=1\n", Some(994)));
-        assert!(!needs_record(&recorded, Some(994)));
-        assert!(needs_record(&recorded, Some(995)));
-        assert!(!needs_record(&format!("{recorded}{USER_VARIABLE}=tunnel\n"), Some(995)));
+    fn record_never_becomes_part_of_a_value() {
+        let texts = [&b""[..], b"B=1", b"# Z\xfcrich\n", b"A='open\n", b"B=1\\\n", b"B=\xfc\n"];
+        assert_eq!(texts.map(can_take_record), [true, true, true, false, false, false]);
     }
 
     #[test]
@@ -150,7 +143,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, "TOKEN=secret").unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
-        append(open_for_record(file.path()).unwrap(), "TOKEN=secret", "USER=1").unwrap();
+        append(open_for_record(file.path()).unwrap(), b"TOKEN=secret", "USER=1").unwrap();
         assert_eq!(fs::read_to_string(&file).unwrap(), "TOKEN=secret\nUSER=1\n");
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o640);
     }
@@ -159,7 +152,7 @@ mod tests {
     fn new_file_is_private() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("ringrift-p2p");
-        append(open_for_record(&path).unwrap(), "", "USER=1").unwrap();
+        append(open_for_record(&path).unwrap(), b"", "USER=1").unwrap();
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
     }
 

@@ -16,7 +16,8 @@ use crate::config::local_addrs::machine_has;
 use crate::config::{self, Config, Env, SERVICE_USER};
 use crate::exit::Failure;
 use crate::install::durable::ENABLED_UNITS;
-use crate::install::restart::{self, Service};
+use crate::install::environment::Environment;
+use crate::install::unit::Service;
 use crate::net::bind_addr;
 use crate::node_client::target::local;
 use crate::store;
@@ -167,8 +168,9 @@ impl Layout {
     pub(super) fn infer_name(&self, config: &Config) -> Result<NodeId, IdentityError> {
         let mut env = self.env.clone();
         if self.is_service() {
-            let mut variables = restart::variables().unwrap_or_default();
-            env.node = variables.remove("RINGRIFT_NODE_ID").filter(|id| !id.is_empty());
+            let environment = Environment::installed();
+            let name = environment.get("RINGRIFT_NODE_ID").filter(|id| !id.is_empty());
+            env.node = name.map(str::to_owned);
         }
         let identified = bind_addr::identify_now(None, &env, config, |_| true);
         bind_addr::or_fallback_name(identified, &env, config)

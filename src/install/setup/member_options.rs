@@ -10,7 +10,7 @@ use crate::config::Env;
 use crate::config::local::LocalNode;
 use crate::config::member_options::MemberOptions;
 use crate::exit::Failure;
-use crate::install::restart::Service;
+use crate::install::unit::Service;
 use crate::startup::labels;
 use crate::startup::role::{Role, RoleError};
 

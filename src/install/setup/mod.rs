@@ -26,7 +26,7 @@
 //! | `machine` | detects this machine's name and address |
 //! | `proxy` | chooses the proxy and the address under Tailscale's userspace mode |
 //! | `install` | plans the binary, the units and the user |
-//! | `environment_file` | reads and amends the service's environment file |
+//! | `environment_file` | amends the service's environment file |
 //! | `configure`, `reconfigure` | plan the configuration of a new machine, and changes to an existing one |
 //! | `supplied_file` | validates the file of `--config`, and plans its installation |
 //! | `saved_name` | saves or changes the name of a machine with such a file |
@@ -99,6 +99,7 @@ use self::steps::{Aborted, Manifest, Outcome, Step, execute, preview};
 use self::supplied_file::SuppliedFile;
 use self::work::WorkPlan;
 use super::durable::sync_paths;
+use super::environment::Environment;
 use super::staged_file::reset_umask;
 use crate::config::local::LocalNode;
 use crate::config::{self, Env};
@@ -199,6 +200,10 @@ fn plan_changes(
     if let Some(step) = member_step {
         // This goes first, so that an interrupted run cannot leave a node without its options.
         plan.steps.insert(0, step);
+    }
+    if layout.is_service() {
+        // An upgrade must go ahead, so only `check` fails for a lost token.
+        plan.warnings.extend(Environment::installed().losses.tokens);
     }
     if options.non_voting == Some(true) {
         plan.notes +=

@@ -7,7 +7,8 @@ use super::steps::{Aborted, Outcome};
 use super::{refuse, service, signals};
 use crate::config::SERVICE_USER;
 use crate::exit::Failure;
-use crate::install::restart::{Service, missing_user_error};
+use crate::install::restart::missing_user_error;
+use crate::install::unit::Service;
 use crate::terminal::text::shell_quoted;
 
 pub(super) struct NodeGuard<'a> {

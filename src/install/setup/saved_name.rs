@@ -13,7 +13,7 @@ use crate::config::local_addrs::machine_has;
 use crate::config::name_owner::NameOwner;
 use crate::config::{Config, Env};
 use crate::exit::Failure;
-use crate::install::restart::Service;
+use crate::install::unit::Service;
 
 /// What has to happen to `/etc/ringrift/node-id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

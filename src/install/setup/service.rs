@@ -86,6 +86,12 @@ pub fn manager_environment() -> String {
     output(&["systemctl", "show-environment"])
 }
 
+/// Returns the release of the running systemd, such as 252.
+pub fn manager_version() -> Option<u32> {
+    let version = output(&["systemctl", "show", "-p", "Version", "--value"]);
+    version.split(|c: char| !c.is_ascii_digit()).find(|number| !number.is_empty())?.parse().ok()
+}
+
 fn output(words: &[&str]) -> String {
     match signals::command(words[0]).args(&words[1..]).stdin(Stdio::null()).output() {
         Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),

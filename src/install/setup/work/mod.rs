@@ -41,9 +41,9 @@ use super::{environment_file, refuse};
 use crate::config::programs::locate;
 use crate::config::{Config, SERVICE_USER};
 use crate::exit::Failure;
+use crate::install::environment::Environment;
 use crate::install::launch::container_warning;
 use crate::install::quoting::as_text;
-use crate::install::restart;
 use crate::install::sandbox::Sandbox;
 use crate::startup::role::Role;
 use crate::system::accounts::{find_user, uid_and_gid};
@@ -370,8 +370,8 @@ fn check_overrides(settings: &Settings) -> Result<Vec<String>, Failure> {
 
 /// Fails if the service has an option that only `exec` accepts.
 fn check_options_without_command() -> Result<(), Failure> {
-    let variables = restart::variables().unwrap_or_default();
-    let options = variables.get("RINGRIFT_OPTIONS").map_or("", String::as_str);
+    let environment = Environment::installed();
+    let options = environment.get("RINGRIFT_OPTIONS").unwrap_or_default();
     if options.split_whitespace().any(|word| word.starts_with("--restart")) {
         return Err(refuse(
             "the node would not start without a command: remove `--restart` from RINGRIFT_OPTIONS",

@@ -9,9 +9,10 @@ use crate::install::setup::service::property;
 use crate::system::unit_file;
 
 /// The settings whose assignments add to the earlier ones.
-const LISTS: [&str; 6] = [
+const LISTS: [&str; 7] = [
     "ReadWritePaths",
     "Environment",
+    "UnsetEnvironment",
     "SystemCallFilter",
     "SupplementaryGroups",
     "CapabilityBoundingSet",

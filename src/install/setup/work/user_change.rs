@@ -9,10 +9,11 @@ use super::refuse;
 use crate::config::token::{self, Token, TokenError};
 use crate::config::{Config, SERVICE_USER};
 use crate::exit::Failure;
-use crate::install::restart::{self, Service};
+use crate::install::environment::Environment;
 use crate::install::sandbox::Sandbox;
 use crate::install::setup::environment_file;
 use crate::install::setup::layout::Layout;
+use crate::install::unit::Service;
 
 /// Fails if the node could not read its admin token in `sandbox`, or would find another one there
 /// than in its `current` sandbox.
@@ -21,25 +22,25 @@ pub(super) fn check_token(
     sandbox: &Sandbox,
     current: Option<&Sandbox>,
 ) -> Result<(), Failure> {
-    let variables = restart::variables().unwrap_or_default();
+    let environment = Environment::installed();
     for view in [Some(sandbox), current].into_iter().flatten() {
-        if let Some(error) = token::fifo_error(&restart::own_env(&variables, view)) {
+        if let Some(error) = token::fifo_error(&environment.node_env(view)) {
             return Err(refuse(&error));
         }
     }
 
-    let file = restart::own_env(&variables, sandbox).token_file;
+    let file = environment.node_env(sandbox).token_file;
     if let Some(reason) = file.and_then(|file| sandbox.why_hidden(&file)) {
         return Err(refuse(&format!(
             "the node would not start as {user}: {reason}. Move that token file"
         )));
     }
-    let token = find_token(sandbox).map_err(|error| {
+    let token = find_token(&environment, sandbox).map_err(|error| {
         refuse(&format!("the node would not start as {user}: {error}. Let {user} read that file"))
     })?;
 
     if let Some(current) = current
-        && find_token(current).is_ok_and(|current_token| current_token != token)
+        && find_token(&environment, current).is_ok_and(|current_token| current_token != token)
     {
         return Err(refuse(&format!(
             "the node's admin token would change, because it depends on \
@@ -53,8 +54,12 @@ pub(super) fn check_token(
 
 /// Returns a warning if the node would take its admin token from the user's home directory.
 pub(super) fn home_token_warning(sandbox: &Sandbox) -> Option<String> {
-    let env = restart::own_env(&restart::variables()?, sandbox);
-    if env.token.is_some() || env.token_file.is_some() || find_token(sandbox).ok()?.is_none() {
+    let environment = Environment::installed();
+    let env = environment.node_env(sandbox);
+    if env.token.is_some()
+        || env.token_file.is_some()
+        || find_token(&environment, sandbox).ok()?.is_none()
+    {
         return None;
     }
     Some(format!(
@@ -66,8 +71,8 @@ pub(super) fn home_token_warning(sandbox: &Sandbox) -> Option<String> {
     ))
 }
 
-fn find_token(sandbox: &Sandbox) -> Result<Option<Token>, TokenError> {
-    let env = restart::own_env(&restart::variables().unwrap_or_default(), sandbox);
+fn find_token(environment: &Environment, sandbox: &Sandbox) -> Result<Option<Token>, TokenError> {
+    let env = environment.node_env(sandbox);
     sandbox.run(|| token::find(&env))
 }
 

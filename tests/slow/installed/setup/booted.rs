@@ -215,7 +215,7 @@ fn check_and_setup_see_the_labels_of_the_service() {
 }
 
 #[test(part = "systemd")]
-fn check_accepts_labels_that_only_systemd_can_parse() {
+fn check_accepts_labels_in_any_syntax_of_systemd() {
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
     a.run(&format!("{SETUP} --new-cluster; mkdir /etc/systemd/system/ringrift-p2p.service.d"));
@@ -239,7 +239,12 @@ fn check_accepts_labels_that_only_systemd_can_parse() {
         a.wait_until("ringrift-p2p members --label gpu=h100 | grep h100");
 
         let output = a.run("ringrift-p2p check");
-        assert!(output.contains("labels were not checked"), "{variables} {options}: {output}");
+        let is_checked = !options.contains("--label");
+        assert_eq!(
+            !output.contains("were not checked"),
+            is_checked,
+            "{variables} {options}: {output}"
+        );
     }
 }
 

@@ -7,6 +7,7 @@ mod booted;
 mod capture;
 mod cluster;
 mod command;
+mod environment;
 mod exposure;
 mod failures;
 mod foreign_files;
