@@ -48,6 +48,12 @@ install_package() {
         "./$package" </dev/null
 }
 
+# Creates the service's environment file, so that a token added later is private.
+create_environment_file() {
+    file=/etc/default/ringrift-p2p
+    [ -e $file ] || [ -L $file ] || { mkdir -p /etc/default && (umask 077 && : >$file); }
+}
+
 install_files() {
     command -v systemd-sysusers >/dev/null ||
         refuse "systemd was not found; copy ringrift-p2p-$architecture to /usr/bin/ringrift-p2p manually"
@@ -59,6 +65,7 @@ install_files() {
     copy_template ringrift-lock
     install -D -m 644 ringrift-p2p.sysusers /usr/lib/sysusers.d/ringrift-p2p.conf &&
         systemd-sysusers ringrift-p2p.conf &&
+        create_environment_file &&
         install -D -m 644 -t /etc/systemd/system ringrift-p2p.service ringrift-address@.service \
             ringrift-lock@.service &&
         install -m 755 "ringrift-address-$architecture" /usr/bin/ringrift-address &&

@@ -176,6 +176,7 @@ fn assert_installs(machine: &Machine) {
          sh install.sh .
          ! dpkg -s ringrift-p2p || exit 1
          getent passwd ringrift-p2p
+         [ $(stat -c %a /etc/default/ringrift-p2p) = 600 ]
          [ $(systemctl is-enabled ringrift-p2p) = disabled ]
          cmp /mnt/files/ringrift-lock@.service /etc/systemd/system/ringrift-lock@.service
          cmp /mnt/files/ringrift-address@.service /etc/systemd/system/ringrift-address@.service

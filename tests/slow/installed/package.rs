@@ -2,11 +2,26 @@
 //! it.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
 
 use super::{read_repo_file, repo_path, run_checked};
+
+#[test]
+fn package_creates_a_private_environment_file() {
+    let root = tempfile::tempdir().unwrap();
+    let template = root.path().join("usr/share/ringrift-p2p/default");
+    fs::create_dir_all(template.parent().unwrap()).unwrap();
+    fs::copy(repo_path("config/debian/default"), template).unwrap();
+
+    let mut postinst = Command::new("sh");
+    postinst.arg(repo_path("config/debian/postinst")).arg("configure");
+    run_checked(postinst.env("DPKG_ROOT", root.path()));
+    let file = fs::metadata(root.path().join("etc/default/ringrift-p2p")).unwrap();
+    assert_eq!(file.mode() & 0o777, 0o600);
+}
 
 #[test]
 fn package_assets_exist() {
