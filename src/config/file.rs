@@ -5,6 +5,7 @@ use std::env;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::convert::parse;
@@ -52,6 +53,10 @@ pub struct Env {
     pub runs_in_home: bool,
     /// Whether the user is root.
     pub is_root: bool,
+    /// `SUDO_UID`, if the user is root.
+    pub sudo_uid: Option<u32>,
+    /// Whether the search for the configuration passes over the working directory.
+    pub skips_working_directory: bool,
     /// `PATH`.
     pub search_path: Option<OsString>,
     /// `HOME`.
@@ -81,6 +86,8 @@ impl Env {
     /// Like [`Self::from_process`], for a process with these environment variables.
     #[must_use]
     pub fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Self {
+        let is_root = rustix::process::geteuid().is_root();
+        let sudo_uid = text_value(variable("SUDO_UID")).and_then(|uid| uid.parse().ok());
         Self {
             config: path_value(variable("RINGRIFT_CONFIG")),
             node: text_value(variable("RINGRIFT_NODE_ID")),
@@ -91,7 +98,9 @@ impl Env {
             planned_shutdown: text_value(variable("RINGRIFT_PLANNED_SHUTDOWN"))
                 .map(|value| value == "1"),
             runs_in_home: variable("RINGRIFT_RUN_IN_HOME").is_some_and(|value| value == "1"),
-            is_root: rustix::process::geteuid().is_root(),
+            is_root,
+            sudo_uid: sudo_uid.filter(|_| is_root),
+            skips_working_directory: false,
             search_path: variable("PATH"),
             home: absolute_path_value(variable("HOME")),
             state_home: absolute_path_value(variable("XDG_STATE_HOME")),
@@ -161,7 +170,16 @@ fn search_paths(env: &Env) -> impl Iterator<Item = PathBuf> {
     {
         paths.push(home.join(".config/ringrift/distributed_hosts.yaml"));
     }
-    paths.into_iter()
+    paths.into_iter().skip(usize::from(env.skips_working_directory))
+}
+
+/// Returns a user other than root and the `trusted` ones who owns a component of `path`.
+#[must_use]
+pub fn foreign_owner(path: &Path, trusted: &[u32]) -> Option<u32> {
+    path.ancestors()
+        .flat_map(|ancestor| [fs::symlink_metadata(ancestor), fs::metadata(ancestor)])
+        .filter_map(|metadata| Some(metadata.ok()?.uid()))
+        .find(|owner| *owner != 0 && !trusted.contains(owner))
 }
 
 /// Finds the configuration file, in this order:
@@ -243,7 +261,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, ConfigErrors> {
     if let Err(error) = result {
         let remedy = match error.kind() {
             ErrorKind::NotFound => "create it, or specify another file with --config",
-            ErrorKind::PermissionDenied => "give this user read access to it",
+            ErrorKind::PermissionDenied => "use sudo, or give this user read access to it",
             _ => "specify a readable file with --config",
         };
         return Err(failure(format!("cannot be read: {error}"), remedy));

@@ -19,6 +19,7 @@
 //! | `identity.rs`, `local.rs`, `local_addrs.rs` | the local node's name, `node.json` and IP addresses |
 //! | `shared_range.rs` | whether an address in 100.64.0.0/10 is on a LAN or on a tailnet |
 //! | `member_options.rs` | `member.json`: the local node's labels, and whether it is non-voting |
+//! | `recorded_port.rs` | the local node's port, for users who cannot read the file |
 //! | `token.rs`, `programs.rs` | API tokens, and checks that hooks are executable |
 //! | `service_account.rs` | the service's user and state directory |
 //! | `params.rs`, `settings.rs` | protocol parameters, and digests for comparing configurations between nodes |
@@ -66,6 +67,7 @@ mod params;
 pub mod programs;
 pub(crate) mod raw;
 mod readers;
+pub mod recorded_port;
 pub mod scalar;
 mod scheduling;
 mod schema;
@@ -91,8 +93,8 @@ pub use convert::parse;
 pub use election::ElectionConfig;
 pub use error::{ConfigErrors, Position, Warning};
 pub use file::{
-    BOOTSTRAP_MARKER, Env, MAX_FILE_BYTES, SEARCH_PATHS, data_dir, hidden_by, load, open, open_for,
-    parse_file, promise_file, read,
+    BOOTSTRAP_MARKER, Env, MAX_FILE_BYTES, SEARCH_PATHS, data_dir, foreign_owner, hidden_by, load,
+    open, open_for, parse_file, promise_file, read,
 };
 pub use forward::{Forward, Service};
 pub use gossip::{GossipConfig, PlaintextPolicy};

@@ -3,6 +3,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `target` | finds the node that the user has selected |
+//! | `foreign_file` | keeps another user's file from redirecting a command |
 //! | `admin` | sends admin commands, and explains refusals |
 //! | `locks` | changes the lock table |
 //! | `voters` | changes the voter set |
@@ -10,6 +11,7 @@
 //! | `members` | reads and watches the member list |
 
 pub mod admin;
+pub mod foreign_file;
 pub mod locks;
 pub mod members;
 pub mod target;

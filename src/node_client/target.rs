@@ -8,9 +8,12 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use super::NodeUrl;
+use super::foreign_file::unless_redirected;
 use crate::config::identity::{identify, or_host_name};
 use crate::config::local_addrs::machine_has;
-use crate::config::{self, Address, Config, DEFAULT_PORT, Env, LoadedConfig};
+use crate::config::{
+    self, Address, Config, DEFAULT_PORT, Env, LoadedConfig, SEARCH_PATHS, recorded_port,
+};
 use crate::exit::Failure;
 
 /// A node, as the user has selected it. The default is the node on this machine.
@@ -27,13 +30,14 @@ impl Target<'_> {
     /// Resolves the HTTP address of the selected node.
     ///
     /// # Errors
-    /// Exit status 64 if no node has that name, or if the URL or the configuration is invalid.
+    /// Exit status 64 if no node has that name, if the URL or the configuration is invalid, or if
+    /// another user's file in the working directory would change the address.
     pub fn find(&self) -> Result<NodeUrl, Failure> {
         match (self.url, self.node) {
             (Some(url), _) => NodeUrl::from_arg(url),
             (None, None) => local(self.config),
             (None, Some(node)) => match self.name() {
-                Some(name) => self.find_by_name(name),
+                Some(name) => unless_redirected(self.config, |env| self.find_by_name(name, env)),
                 None => NodeUrl::from_arg(node),
             },
         }
@@ -49,11 +53,10 @@ impl Target<'_> {
         local_in_cluster_of(self.name(), self.config)
     }
 
-    fn find_by_name(&self, name: &str) -> Result<NodeUrl, Failure> {
-        let local_node = self.local()?;
-        let config = config::open_for(self.config, Some(name), &Env::from_process())
-            .ok()
-            .map(|loaded| loaded.config);
+    fn find_by_name(&self, name: &str, env: &Env) -> Result<NodeUrl, Failure> {
+        let local_node = listener_on(find_local_port(Some(name), self.config, env)?);
+        let config =
+            config::open_for(self.config, Some(name), env).ok().map(|loaded| loaded.config);
         let configured = config.as_ref().and_then(|config| address_in(config, name));
 
         // A file that was named explicitly takes precedence, unless `setup` has left the address out.
@@ -117,28 +120,46 @@ fn unknown_node(name: &str, config: Option<&Config>, status: Option<&StatusRespo
 /// Returns the address of the node on this machine, using its configured port if there is one.
 ///
 /// # Errors
-/// Exit status 64 if `file` is given and cannot be loaded.
+/// Exit status 64 if `file` is given and cannot be loaded, or if another user's file in the working
+/// directory would change the port.
 pub fn local(file: Option<&Path>) -> Result<NodeUrl, Failure> {
     local_in_cluster_of(None, file)
 }
 
 fn local_in_cluster_of(node: Option<&str>, file: Option<&Path>) -> Result<NodeUrl, Failure> {
-    let env = Env::from_process();
-    let port = match config::open_for(file, node, &env) {
-        Ok(LoadedConfig { config, .. }) => local_port(&config, &env),
-        Err(error) if file.is_some() => return Err(error.into()),
-        Err(_) => None,
-    };
-    let port = port.unwrap_or(DEFAULT_PORT);
+    unless_redirected(file, |env| find_local_port(node, file, env)).map(listener_on)
+}
 
+fn find_local_port(node: Option<&str>, file: Option<&Path>, env: &Env) -> Result<u16, Failure> {
+    let installed = Path::new(SEARCH_PATHS[1]);
+    let hidden_port = || match config::read(installed) {
+        Ok(_) => DEFAULT_PORT,
+        Err(_) => recorded_port::load(installed),
+    };
+
+    match config::open_for(file, node, env) {
+        Ok(LoadedConfig { config, .. }) => {
+            // Like a readable one, a private file beats another that does not list this machine.
+            let is_stray = file.is_none()
+                && env.config.is_none()
+                && identify(node, env, &config, machine_has).is_err();
+            let hidden = Some(hidden_port()).filter(|port| is_stray && *port != DEFAULT_PORT);
+            Ok(hidden.or_else(|| local_port(&config, env)).unwrap_or(DEFAULT_PORT))
+        }
+        Err(error) if file.is_some() => Err(error.into()),
+        Err(_) => Ok(hidden_port()),
+    }
+}
+
+fn listener_on(port: u16) -> NodeUrl {
     // Under `ringrift-p2p cluster` the first voter may be down, so use the first one that listens.
     for last_octet in 1..=9 {
         let addr = SocketAddr::from(([127, 0, 0, last_octet], port));
         if TcpStream::connect_timeout(&addr, Duration::from_millis(100)).is_ok() {
-            return Ok(NodeUrl::local(last_octet, port));
+            return NodeUrl::local(last_octet, port);
         }
     }
-    Ok(NodeUrl::local(1, port))
+    NodeUrl::local(1, port)
 }
 
 /// Returns the HTTP port of this machine's node. If the machine cannot be identified, returns the

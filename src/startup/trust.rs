@@ -16,7 +16,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::process::geteuid;
 
 use crate::config::error::ConfigError;
-use crate::config::{Config, ConfigErrors, Env, Probe};
+use crate::config::{Config, ConfigErrors, Env, Probe, foreign_owner};
 use crate::system::accounts::LocalAccounts;
 
 /// Checks that the hooks and the health command of `config`, if any, are safe to run. `flag` is the
@@ -49,27 +49,16 @@ struct Untrusted {
 
 fn check_file(path: &Path, is_explicit: bool) -> Result<(), Untrusted> {
     let own_uid = geteuid().as_raw();
-    if !is_explicit && path.is_relative() {
-        check_owners(path, own_uid)?;
+    if !is_explicit
+        && path.is_relative()
+        && let Some(owner) = foreign_owner(path, &[own_uid])
+    {
+        return Err(Untrusted {
+            cause: format!("{} belongs to user {owner}", path.display()),
+            remedy: "if you trust the file, specify it with --config".to_owned(),
+        });
     }
     check_permissions(path, own_uid)
-}
-
-/// Checks that each component of `path` belongs to this user or root.
-fn check_owners(path: &Path, own_uid: u32) -> Result<(), Untrusted> {
-    for ancestor in path.ancestors() {
-        let link_and_target = [fs::symlink_metadata(ancestor), fs::metadata(ancestor)];
-        for metadata in link_and_target.iter().flatten() {
-            let owner = metadata.uid();
-            if owner != 0 && owner != own_uid {
-                return Err(Untrusted {
-                    cause: format!("{} belongs to user {owner}", path.display()),
-                    remedy: "if you trust the file, specify it with --config".to_owned(),
-                });
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Checks that `path` and its parent directories are writable only by their owners.

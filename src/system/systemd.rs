@@ -222,6 +222,13 @@ pub fn is_system_service() -> bool {
         .any(|group| group.ends_with("/ringrift-p2p.service") && !group.contains("/user@"))
 }
 
+/// Returns whether this process belongs to a unit of `lock --install`.
+#[must_use]
+pub fn is_lock_unit() -> bool {
+    std::fs::read_to_string("/proc/self/cgroup")
+        .is_ok_and(|groups| groups.contains("/ringrift-lock@"))
+}
+
 /// Formats the status line that `systemctl status` shows.
 fn describe(view: &View<'_>) -> String {
     let term = view.term();

@@ -18,6 +18,7 @@ use crate::node_client::NodeUrl;
 use crate::node_client::target::local;
 use crate::peer::invitation::{Invitation, MAX_TTL, Secret, parse_keys};
 use crate::startup::preflight::unreachable_api;
+use crate::terminal::text::shell_quoted;
 
 /// The environment variable from which `setup` reads a join token.
 const JOIN_VARIABLE: &str = "RINGRIFT_JOIN_TOKEN";
@@ -260,13 +261,15 @@ pub fn instructions(token: &Invitation, ttl: Duration) -> String {
         humantime::format_duration(ttl).to_string()
     };
 
-    let command = format!("sudo ./ringrift-p2p setup --join {token}");
+    // `echo` is built into the shell, so neither the process list nor sudo's log shows the token.
+    let token = shell_quoted(&token.to_string());
+    let command = format!("echo {token} | sudo ./ringrift-p2p setup --join -");
     match DropIn::installed() {
         None => format!("copy this binary to it and run this within {ttl}:\n\n    {command}\n"),
         Some(drop_in) => format!(
             "copy this binary and your program to it, and run this within {ttl}:\n\n    \
              {command} {}\n\n\
-             Put any other options directly after the token. A witness or a non-voting worker \
+             Put any other options directly after `--join -`. A witness or a non-voting worker \
              needs\nneither the program nor the rest of that line.\n",
             drop_in.to_arguments()
         ),

@@ -37,6 +37,7 @@
 //! | `join_token`, `keygen` | create join tokens and gossip keys |
 //! | `join` | requests the configuration and the keys from a node of the cluster |
 //! | `steps` | writes files, runs commands, and keeps a manifest of the files |
+//! | `private_file` | keeps the copy of a private file private |
 //! | `marker` | leaves an instruction for the node in its data directory |
 //! | `node_files` | recognizes the files that may be given away or deleted |
 //! | `node_guard`, `signals` | keep a failure or a signal from leaving the node stopped |
@@ -69,6 +70,7 @@ mod node_files;
 mod node_guard;
 mod options;
 mod plan;
+mod private_file;
 mod procedure;
 mod proxy;
 mod rebuild;
@@ -196,6 +198,10 @@ fn plan_changes(
                 .map_err(Failure::nothing_changed)?;
         }
         work_steps.extend(work::volumes::steps(layout, work, config, plan.name)?);
+        if layout.start_method != StartMethod::User && private_file::is_private_copy(context) {
+            steps.extend(private_file::port_step(context, config, plan.name)?);
+            work_steps.extend(private_file::group_step(context, work)?);
+        }
     }
     if let Some(step) = member_step {
         // This goes first, so that an interrupted run cannot leave a node without its options.
@@ -283,7 +289,7 @@ fn plan_with_work(
 
     // An existing machine is checked first, because a rejoin stops its service.
     if let Some((config, name)) = layout.installed_node() {
-        work.check(layout, &config, name)?;
+        work.check(context, &config, name)?;
         let steps = work.steps(layout, manifest, &config, name)?;
         let mut plan = plan_configuration(context, token, guard)?;
         plan.warnings.extend(work.warnings(&config));
@@ -292,7 +298,7 @@ fn plan_with_work(
 
     let mut plan = plan_configuration(context, token, guard)?;
     let Some(config) = &plan.new_config else { return Ok((plan, Vec::new())) };
-    work.check(layout, config, Some(plan.name))?;
+    work.check(context, config, Some(plan.name))?;
     let steps = work.steps(layout, manifest, config, Some(plan.name))?;
     plan.warnings.extend(work.warnings(config));
     Ok((plan, steps))

@@ -104,7 +104,8 @@ impl<'a> NodeGuard<'a> {
     }
 }
 
-/// Quotes a command line of `setup` for a shell, without revealing its join token.
+/// Quotes a command line of `setup` for a shell, without revealing its join token. The command
+/// asks for that instead.
 fn command_line(mut arguments: impl Iterator<Item = String>) -> String {
     let mut words = Vec::new();
     let mut is_in_command = false;
@@ -118,7 +119,7 @@ fn command_line(mut arguments: impl Iterator<Item = String>) -> String {
         if argument == "--join" {
             arguments.next();
         }
-        words.push("--join TOKEN".to_owned());
+        words.push("--join -".to_owned());
     }
     words.join(" ")
 }
@@ -133,7 +134,7 @@ mod tests {
             let line = format!("./ringrift-p2p setup {join} -- app --join $x");
             assert_eq!(
                 command_line(line.split(' ').map(str::to_owned)),
-                "./ringrift-p2p setup --join TOKEN -- app --join '$x'"
+                "./ringrift-p2p setup --join - -- app --join '$x'"
             );
         }
     }

@@ -8,6 +8,7 @@ use std::{fs, io};
 use super::layout::Layout;
 use super::signals;
 use super::steps::{Step, command};
+use crate::config;
 use crate::exit::ERROR_PREFIX;
 use crate::node_client::admin;
 use crate::node_client::target::Target;
@@ -136,8 +137,11 @@ pub(super) fn with_start(
         && node.is_leader
         && has_successor(&node)
     {
-        steps.push(Step::new("transfer leadership", || {
-            admin::post::<OperatorResponse>(Target::default(), "/election/step_down", &())
+        // The working directory may have the file of another cluster.
+        let config = config::load(&layout.config).is_ok().then(|| layout.config.clone());
+        steps.push(Step::new("transfer leadership", move || {
+            let target = Target { config: config.as_deref(), ..Target::default() };
+            admin::post::<OperatorResponse>(target, "/election/step_down", &())
                 .map(drop)
                 .map_err(|error| io::Error::other(error.message))
         }));

@@ -78,6 +78,13 @@ tar -ch $programs $libraries /usr/local/bin/myapp |
     podman import -q -c "USER ${IMAGE_USER:-0}" -c 'CMD ["/usr/local/bin/myapp"]' - localhost/web
 "#;
 
+/// Returns the token of the join command that `setup` or `invite` has printed.
+#[track_caller]
+pub fn join_token(output: &str) -> &str {
+    let before = output.split_once(" | sudo ./ringrift-p2p setup --join -").expect(output).0;
+    before.rsplit_once("echo ").expect(output).1.trim_matches('\'')
+}
+
 /// One booted machine, with an unprivileged user `myapp`.
 pub struct Machine {
     pub name: &'static str,
@@ -108,8 +115,7 @@ impl Pair {
         }
         let [a, b] = &machines;
         let setup_output = a.run("/tmp/dist/ringrift-p2p setup --new-cluster");
-        let join = setup_output.lines().find_map(|line| line.split_once("setup --join"));
-        b.run(&format!("/tmp/dist/ringrift-p2p setup --join{}", join.unwrap().1));
+        b.run(&format!("/tmp/dist/ringrift-p2p setup --join {}", join_token(&setup_output)));
         for machine in &machines {
             machine.wait_until("ringrift-p2p lock -n ready -- true");
             let request_without_token =

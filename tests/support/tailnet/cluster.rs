@@ -70,8 +70,7 @@ impl Cluster {
             }
             self.start(node);
             if node == 0 {
-                let (_, rest) = output.split_once("--join ").unwrap();
-                join_option = format!("--join {}", rest.split(' ').next().unwrap());
+                join_option = format!("--join {}", crate::systemd::machine::join_token(&output));
                 self[0].wait_until("curl -sf localhost:8770/leader");
             }
         }

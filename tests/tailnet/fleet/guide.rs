@@ -63,8 +63,7 @@ pub fn follow() -> Site {
 
     let a = &site["a"];
     let instructions = a.run(&create);
-    let token = instructions.split_whitespace().skip_while(|word| *word != "--join").nth(1);
-    let join = join.replace("TOKEN", token.expect(&instructions));
+    let join = join.replace("TOKEN", support::systemd::machine::join_token(&instructions));
     assert!(instructions.contains(&join), "{instructions}");
 
     let config = a.run(&format!("cat {CONFIG}"));

@@ -34,6 +34,7 @@ pub(super) use self::settings::Settings;
 use super::install::unit_text;
 use super::layout::Layout;
 use super::options::SetupOptions;
+use super::plan::Context;
 use super::remove::dispose;
 use super::service::property;
 use super::steps::{DesiredFile, Manifest, Step};
@@ -197,7 +198,7 @@ impl WorkPlan {
     /// Fails with exit status 75 if the node `name` could not use `config` after the change.
     pub(super) fn check(
         &self,
-        layout: &Layout,
+        context: Context<'_>,
         config: &Config,
         name: Option<NodeId>,
     ) -> Result<(), Failure> {
@@ -210,9 +211,9 @@ impl WorkPlan {
         if self.is_new_user
             && let Some(user) = &self.user
         {
-            let owned = ownership::owned_paths(layout, config, name);
+            let owned = ownership::owned_paths(context.layout, config, name);
             user_change::check_locations(config, name)?;
-            user_change::check_config(user, &self.sandbox, config, layout, &owned)?;
+            user_change::check_config(user, &self.sandbox, config, context, &owned)?;
         }
         Ok(())
     }

@@ -11,8 +11,8 @@ use crate::config::{Config, SERVICE_USER};
 use crate::exit::Failure;
 use crate::install::environment::Environment;
 use crate::install::sandbox::Sandbox;
-use crate::install::setup::environment_file;
-use crate::install::setup::layout::Layout;
+use crate::install::setup::plan::Context;
+use crate::install::setup::{environment_file, private_file};
 use crate::install::unit::Service;
 
 /// Fails if the node could not read its admin token in `sandbox`, or would find another one there
@@ -112,7 +112,7 @@ pub(super) fn check_config(
     user: &str,
     sandbox: &Sandbox,
     config: &Config,
-    layout: &Layout,
+    context: Context<'_>,
     owned: &[OwnedPath],
 ) -> Result<(), Failure> {
     if let Some(error) = virtual_ip_error(user, config) {
@@ -127,10 +127,12 @@ pub(super) fn check_config(
     }
 
     let mut required: Vec<(&Path, Access)> = Vec::new();
-    required.extend(config.path.as_deref().map(|file| (file, Access::READ_OK)));
+    if !private_file::is_private_copy(context) {
+        required.extend(config.path.as_deref().map(|file| (file, Access::READ_OK)));
+    }
     for parent in owned.iter().filter_map(|owned| owned.path.parent()) {
         // `setup` opens the configuration directory to the user itself.
-        if parent != layout.directory()
+        if parent != context.layout.directory()
             && !owned.iter().any(|owned| parent.starts_with(&owned.path))
         {
             required.push((parent, Access::EXEC_OK));

@@ -1,7 +1,7 @@
 //! `setup [--user NAME] -- COMMAND`, and hand-written drop-ins for `exec`, under a real systemd.
 
 use super::booted::{SETUP, binaries_with_previous_release};
-use super::{CONFIG, join_command};
+use super::{CONFIG, printed_join_command};
 use support::bridge::bridged_hosts;
 use support::systemd::coordinator::{self, SETUP_ARGUMENTS, running_version, save_count};
 use support::systemd::machine::Machine;
@@ -50,7 +50,7 @@ fn coordinator_saves_when_its_node_stops() {
     on_machines(|[mut a, b]| {
         let output = a.run(&format!("{SETUP} --new-cluster {SETUP_ARGUMENTS}"));
         assert_eq!(wait_running(&a), "1");
-        b.run(&format!("cd /tmp/dist; {}", join_command(&output)));
+        b.run(&format!("cd /tmp/dist; {}", printed_join_command(&output)));
         assert_node_belongs_to(&b, "coordinator");
         assert!(!b.run("ringrift-p2p invite --quiet").contains(' '));
         assert!(a.run(SETUP).starts_with("Already up to date."));

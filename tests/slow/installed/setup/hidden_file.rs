@@ -59,3 +59,34 @@ fn invite_names_the_file_that_has_no_key() {
     a.wait_output("ringrift-p2p invite", "keygen");
     a.wait_output("ringrift-p2p invite", LOCAL);
 }
+
+#[test]
+fn file_of_another_user_redirects_no_command() {
+    const LEADER: &str = "ringrift-p2p leader";
+    let status = |machine: &Machine, line: &str| {
+        let output = machine.command(line).output().unwrap();
+        let names_option = String::from_utf8_lossy(&output.stderr).contains("add `--config");
+        assert_eq!(names_option, output.status.code() == Some(64), "{line}: {output:?}");
+        output.status.code().unwrap()
+    };
+
+    require_tools();
+    let (_hub, nets) = bridged_hosts(1);
+    let a = Machine::new("a", &nets[0]);
+    let _node = a.set_up("--new-cluster");
+    a.write(LOCAL, &format!("{WITHOUT_KEY}http.port: 8771\n"));
+    assert_eq!(status(&a, LEADER), 69, "root's own file counts, and nothing listens there");
+
+    a.run_ok(&format!("chown 4242 {LOCAL}"));
+    for command in ["leader", "drain --node a", "lock -n x -- true", "invite", "check --net"] {
+        assert_eq!(status(&a, &format!("ringrift-p2p {command}")), 64, "{command}");
+    }
+    assert_eq!(status(&a, &format!("{LEADER} --config {LOCAL}")), 69);
+    assert_eq!(status(&a, &format!("env SUDO_UID=4242 {LEADER}")), 69);
+    assert_eq!(status(&a, &format!("{LEADER} --url 127.0.0.1")), 0);
+
+    a.write(LOCAL, "voters: [a]\nhosts: {a: 10.99.0.1, b: 10.99.0.2}\n");
+    a.run_ok(&format!("chown 4242 {LOCAL}"));
+    assert_eq!(status(&a, LEADER), 0, "the address is the same");
+    assert_eq!(status(&a, "ringrift-p2p status --node b"), 64);
+}

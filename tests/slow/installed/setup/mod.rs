@@ -7,6 +7,7 @@ mod booted;
 mod capture;
 mod cluster;
 mod command;
+mod defaults;
 mod environment;
 mod exposure;
 mod failures;
@@ -19,6 +20,7 @@ mod lost_voters;
 mod machine;
 mod mounts;
 mod own_file;
+mod private_file;
 mod readme;
 mod rebuild;
 mod returns;
@@ -35,6 +37,7 @@ use self::machine::{Machine, stop};
 use support::bridge::bridged_hosts;
 use support::harness::{needs, needs_root};
 use support::releases::previous_binary;
+use support::systemd::machine::join_token;
 use support::systemd::{SCRIPT_TIMEOUT, System};
 use support::{poll_until, wait_for};
 
@@ -47,9 +50,22 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Extracts the join command from the output of `setup`.
 #[track_caller]
-fn join_command(output: &str) -> String {
+fn printed_join_command(output: &str) -> &str {
     let line = output.lines().find(|line| line.contains("setup --join"));
-    line.unwrap_or_else(|| panic!("no join command: {output}")).to_owned()
+    line.unwrap_or_else(|| panic!("no join command: {output}"))
+}
+
+/// Like [`printed_join_command`], but with the token as an argument, so that it needs no pipeline.
+#[track_caller]
+fn join_command(output: &str) -> String {
+    let line = printed_join_command(output);
+    match line.split_once(" | ") {
+        Some((_, command)) => {
+            command.replacen("--join -", &format!("--join {}", join_token(line)), 1)
+        }
+        // The previous release prints this form.
+        None => line.to_owned(),
+    }
 }
 
 fn require_tools() {

@@ -1,10 +1,10 @@
 //! "Run it on three machines" in the README, from an account that needs `sudo`.
 
 use super::booted::binaries;
-use super::join_command;
+use super::printed_join_command;
 use support::bridge::bridged_hosts;
 use support::documents::Markdown;
-use support::systemd::machine::Machine;
+use support::systemd::machine::{Machine, join_token};
 use support::systemd::workstation::{CREATE_ADMIN, Workstation};
 use support::wait_for;
 
@@ -31,9 +31,12 @@ fn three_machines_run_a_program_that_fails_over() {
         workstation.run(&format!("ssh {name} sh <<'END'\n{command}\nEND")).unwrap()
     };
 
-    let join = join_command(&ssh("a", &typed_on("a", &section)));
-    ssh("b", &join);
-    let report = ssh("c", &join);
+    let instructions = ssh("a", &typed_on("a", &section));
+    let join = printed_join_command(&instructions);
+    let (_, sudo_command) = join.split_once("sudo ").unwrap();
+    assert!(!sudo_command.contains(join_token(join)), "sudo would log the token");
+    ssh("b", join);
+    let report = ssh("c", join);
     assert!(report.contains("survives the loss of one machine"), "{report}");
 
     for machine in &machines {

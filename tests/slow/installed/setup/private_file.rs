@@ -1,0 +1,36 @@
+//! `setup --config` with a file that other users cannot read.
+
+use super::CONFIG;
+use super::booted::SETUP;
+use super::command::on_machines;
+
+const NOBODY: &str = "cd /; setpriv --reuid nobody --regid nogroup --clear-groups";
+
+#[test(part = "systemd")]
+fn private_file_stays_private() {
+    on_machines(|[a]| {
+        let owner = || a.run(&format!("stat -c '%a %U:%G' {CONFIG}"));
+        a.run("umask 077; printf 'voters: [a]\\nhttp.port: 8771\\n' >/root/mine.yaml");
+        a.run(&format!("{SETUP} --config /root/mine.yaml"));
+        assert_eq!(owner(), "640 root:ringrift-p2p");
+        a.wait_until(&format!("{NOBODY} ringrift-p2p leader"));
+        a.assert_fails(&format!("{NOBODY} ringrift-p2p check"), "use sudo");
+        assert!(a.run(SETUP).starts_with("Already up to date."));
+
+        // An interrupted run leaves the copy with root alone.
+        a.run(&format!("systemctl stop ringrift-p2p; chown :root {CONFIG}; chmod 600 {CONFIG}"));
+        a.run(&format!("{SETUP} --config /root/mine.yaml"));
+        assert_eq!(owner(), "640 root:ringrift-p2p");
+
+        a.run(&format!("useradd app; {SETUP} --user app -- sleep infinity"));
+        assert_eq!(owner(), "640 root:app");
+
+        a.run(&format!("sed -i s/8771/8772/ {CONFIG}; systemctl restart ringrift-p2p"));
+        assert!(a.run("ringrift-p2p check").contains("/etc/ringrift/http-port"));
+        a.run(&format!("{SETUP} --no-command"));
+        assert_eq!(owner(), "640 root:ringrift-p2p");
+        a.wait_until(&format!("{NOBODY} ringrift-p2p leader"));
+
+        a.run(&format!("{SETUP} --remove --purge; test ! -e /etc/ringrift"));
+    });
+}
