@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 
 use super::Options;
-use super::machine::{CATCH_UP_TIMEOUT, Environment, Error, Machine, Request, poll, query};
+use super::machine::{CATCH_UP_TIMEOUT, Environment, Error, Machine, Request, poll};
 use super::routes::{Destination, Inventory, Route};
 use crate::exit::Failure;
 
@@ -138,8 +138,7 @@ fn enter(
     route: &Route,
 ) -> Result<(Machine, StatusResponse, VotersResponse), Error> {
     let session = environment.connect(route)?;
-    let status: StatusResponse =
-        poll(environment, CATCH_UP_TIMEOUT, || query(&*session, Request::Status(None)))?;
+    let status = poll(environment, CATCH_UP_TIMEOUT, || session.status(None))?;
     let node = status.node_id.parse().map_err(|error| Error::Failed(format!("{error}")))?;
 
     let machine = Machine { node, session };

@@ -5,11 +5,9 @@ use ringrift_client::api::{
     Ineligibility, LocksResponse, ProblemCode, StatusResponse, VotersResponse,
 };
 use ringrift_wire::NodeId;
-use serde::de::DeserializeOwned;
 
 use super::routes::Route;
 use crate::config::HealthCheck;
-use crate::node_client::parse;
 
 /// How long a node may take to finish a restart, or to learn of an election.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,6 +31,10 @@ pub trait Environment: Sync {
 pub trait Session: Send + Sync {
     /// Executes a request, and returns its output.
     fn send(&self, request: Request<'_>) -> Result<Vec<u8>, Error>;
+    /// Returns the status of the machine's own node, or of the named one.
+    fn status(&self, node: Option<NodeId>) -> Result<StatusResponse, Error>;
+    fn voters(&self) -> Result<VotersResponse, Error>;
+    fn locks(&self) -> Result<LocksResponse, Error>;
 }
 
 /// Why a request or a step has failed. The text is a clause.
@@ -51,10 +53,6 @@ pub enum Error {
 pub enum Request<'a> {
     /// Excludes other rollouts from the machine until the session ends.
     Lock,
-    /// Returns the JSON of `/status`, from the machine's own node or from the named one.
-    Status(Option<NodeId>),
-    Voters,
-    Locks,
     StepDown,
     Drain,
     Resume,
@@ -114,7 +112,7 @@ impl Machine {
     }
 
     pub(super) fn status(&self) -> Result<StatusResponse, Error> {
-        query(&*self.session, Request::Status(None))
+        self.session.status(None)
     }
 
     /// Returns the status of the machine's node, or why it keeps failing to respond. A single failure
@@ -132,15 +130,15 @@ impl Machine {
 
     /// Returns the status of another node, which this machine fetches over HTTP.
     pub(super) fn status_of(&self, node: NodeId) -> Result<StatusResponse, Error> {
-        query(&*self.session, Request::Status(Some(node)))
+        self.session.status(Some(node))
     }
 
     pub(super) fn voters(&self) -> Result<VotersResponse, Error> {
-        query(&*self.session, Request::Voters)
+        self.session.voters()
     }
 
     pub(super) fn locks(&self) -> Result<LocksResponse, Error> {
-        query(&*self.session, Request::Locks)
+        self.session.locks()
     }
 
     /// Returns the contents of a file, unless it is missing or empty.
@@ -148,15 +146,6 @@ impl Machine {
         let contents = self.session.send(Request::Read(path))?;
         Ok(if contents.is_empty() { None } else { Some(contents) })
     }
-}
-
-/// Executes a request whose output is JSON.
-pub(super) fn query<T: DeserializeOwned>(
-    session: &dyn Session,
-    request: Request<'_>,
-) -> Result<T, Error> {
-    parse(&session.send(request)?)
-        .map_err(|error| Error::Failed(format!("cannot parse the node's response: {error}")))
 }
 
 /// Repeats `attempt` for as long as it returns [`Error::Failed`], up to `timeout`.

@@ -5,6 +5,9 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use core::time::Duration;
+use ringrift_client::api::{LocksResponse, StatusResponse, VotersResponse};
+use ringrift_wire::NodeId;
+use serde::de::DeserializeOwned;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -16,6 +19,7 @@ use std::time::Instant;
 use super::machine::{Access, Environment, Error, Request, Session};
 use super::routes::Route;
 use crate::config::Probe;
+use crate::node_client::parse;
 use crate::system::entropy;
 use crate::terminal::text::{sanitize, shell_quoted};
 use crate::terminal::{ScopedThread, print};
@@ -106,10 +110,7 @@ impl Environment for Ssh {
 
 impl Session for Mutex<Shell> {
     fn send(&self, request: Request<'_>) -> Result<Vec<u8>, Error> {
-        let shell = self.lock().unwrap_or_else(PoisonError::into_inner);
-        let words: Vec<String> =
-            command_line(request).iter().map(|word| shell_quoted(word)).collect();
-        let output = shell.execute(&words.join(" "))?;
+        let output = execute(self, &command_line(request))?;
         if !matches!(request, Request::Read(_)) {
             return Ok(output.into_bytes());
         }
@@ -118,6 +119,37 @@ impl Session for Mutex<Shell> {
             .decode(output.replace('\n', ""))
             .map_err(|_| Error::Failed("the file was damaged in transit".to_owned()))
     }
+
+    fn status(&self, node: Option<NodeId>) -> Result<StatusResponse, Error> {
+        match node {
+            Some(node) => query(self, &["status", &format!("--node={node}")]),
+            None => query(self, &["status"]),
+        }
+    }
+
+    fn voters(&self) -> Result<VotersResponse, Error> {
+        query(self, &["voters"])
+    }
+
+    fn locks(&self) -> Result<LocksResponse, Error> {
+        query(self, &["locks"])
+    }
+}
+
+/// Runs a subcommand on the machine, and parses its JSON output.
+fn query<T: DeserializeOwned>(shell: &Mutex<Shell>, arguments: &[&str]) -> Result<T, Error> {
+    let output = execute(shell, &[&["ringrift-p2p"], arguments, &["--json"]].concat())?;
+    parse(output.as_bytes())
+        .map_err(|error| Error::Failed(format!("cannot parse the node's response: {error}")))
+}
+
+/// Runs a command on the machine, and returns its standard output. Each command has a timeout of its
+/// own, and `ssh` detects a dead connection.
+fn execute(shell: &Mutex<Shell>, command: &[impl AsRef<str>]) -> Result<String, Error> {
+    let words: Vec<String> = command.iter().map(|word| shell_quoted(word.as_ref())).collect();
+    let shell = shell.lock().unwrap_or_else(PoisonError::into_inner);
+    write_line(&shell.input, &BASE64.encode(words.join(" ")));
+    shell.read_reply(Duration::MAX)
 }
 
 /// Translates a request into a program or a function of `session.sh`, and its arguments.
@@ -125,12 +157,6 @@ fn command_line(request: Request<'_>) -> Vec<String> {
     let words = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
     match request {
         Request::Lock => words(&["lock"]),
-        Request::Status(None) => words(&["ringrift-p2p", "status", "--json"]),
-        Request::Status(Some(node)) => {
-            words(&["ringrift-p2p", "status", "--json", &format!("--node={node}")])
-        }
-        Request::Voters => words(&["ringrift-p2p", "voters", "--json"]),
-        Request::Locks => words(&["ringrift-p2p", "locks", "--json"]),
         Request::StepDown => words(&["ringrift-p2p", "step-down"]),
         Request::Drain => words(&["ringrift-p2p", "drain"]),
         Request::Resume => words(&["ringrift-p2p", "resume"]),
@@ -210,13 +236,6 @@ impl Shell {
             boundary,
             keepalive: None,
         })
-    }
-
-    /// Executes shell code, and returns its standard output. Each remote command has its own timeout,
-    /// and `ssh` detects a dead connection.
-    fn execute(&self, code: &str) -> Result<String, Error> {
-        write_line(&self.input, &BASE64.encode(code));
-        self.read_reply(Duration::MAX)
     }
 
     fn read_reply(&self, timeout: Duration) -> Result<String, Error> {

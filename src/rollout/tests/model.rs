@@ -6,7 +6,7 @@ use ringrift_client::api::{
     CandidateInfo, GossipKeys, KnownPeer, LockInfo, LocksResponse, Problem, ServiceInfo,
     StandbyEntry, StatusResponse, VoterEntry, VoterInfo, VotersResponse, WorkInfo,
 };
-use serde::Serialize;
+use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -209,10 +209,6 @@ fn fails_check(config: &Config) -> bool {
     config.health.as_ref().is_some_and(|check| check.probe == Probe::Http(BAD_URL.parse().unwrap()))
 }
 
-fn json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).unwrap()
-}
-
 fn failed(reason: &str) -> Error {
     Error::Failed(reason.to_owned())
 }
@@ -277,7 +273,7 @@ impl State {
         }
     }
 
-    fn status(&self, name: &str) -> Result<Vec<u8>, Error> {
+    fn status(&self, name: &str) -> Result<StatusResponse, Error> {
         let host = &self.hosts[name];
         let process = host.process.as_ref().ok_or_else(|| failed("no node is listening"))?;
         let leader = self.leader.filter(|_| self.is_alive(name));
@@ -320,7 +316,7 @@ impl State {
                 status.problems.push(Problem { code: code.to_owned(), ..Problem::default() });
             }
         }
-        Ok(json(&status))
+        Ok(status)
     }
 
     fn summary(&self, leader: &str) -> Summary {
@@ -388,11 +384,6 @@ impl State {
         let host = &self.hosts[name];
         Some(match request {
             Request::Lock | Request::CheckWritable(_) => Ok(Vec::new()),
-            Request::Status(None) => self.status(name),
-            Request::Status(Some(other)) => self.status(other.as_str()),
-            Request::Voters => Ok(json(&self.voter_list())),
-            Request::Locks if self.leader.is_none() => Err(failed("there is no leader")),
-            Request::Locks => Ok(json(&self.locks())),
             Request::Service => Ok(match (&host.process, host.has_failed) {
                 (Some(_), _) => b"MainPID=7\nActiveState=active".to_vec(),
                 (None, true) => b"MainPID=0\nActiveState=failed".to_vec(),
@@ -496,6 +487,37 @@ struct ModelSession(Model, &'static str);
 
 impl Session for ModelSession {
     fn send(&self, request: Request<'_>) -> Result<Vec<u8>, Error> {
+        self.with_faults(|state| {
+            if let Some(result) = state.read(self.1, request) {
+                return result;
+            }
+            let result = state.change(self.1, request);
+            state.advance();
+            result.map(|()| Vec::new())
+        })
+    }
+
+    fn status(&self, node: Option<NodeId>) -> Result<StatusResponse, Error> {
+        self.with_faults(|state| state.status(node.as_ref().map_or(self.1, NodeId::as_str)))
+    }
+
+    fn voters(&self) -> Result<VotersResponse, Error> {
+        self.with_faults(|state| Ok(state.voter_list()))
+    }
+
+    fn locks(&self) -> Result<LocksResponse, Error> {
+        self.with_faults(|state| match state.leader {
+            Some(_) => Ok(state.locks()),
+            None => Err(failed("there is no leader")),
+        })
+    }
+}
+
+impl ModelSession {
+    fn with_faults<T>(
+        &self,
+        request: impl FnOnce(&mut State) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let Self(model, name) = self;
         let mut state = model.state();
         let disconnection = Error::Disconnected("broken pipe".to_owned());
@@ -509,14 +531,7 @@ impl Session for ModelSession {
         if fault == Some(Fault::Fails) {
             return Err(failed("injected failure"));
         }
-        let result = match state.read(name, request) {
-            Some(result) => result,
-            None => {
-                let result = state.change(name, request);
-                state.advance();
-                result.map(|()| Vec::new())
-            }
-        };
+        let result = request(&mut state);
 
         match fault {
             Some(Fault::Disconnects) => state.disconnected.push(name),
@@ -540,10 +555,10 @@ pub fn fail_every_step(
     assert!(changes.len() >= 10, "{changes:?}");
 
     for number in 1..=requests {
-        let faults: &[Fault] = match (changes.contains(&number), number % 2) {
-            (true, _) => &[Fault::Fails, Fault::Disconnects, Fault::Interrupts],
-            (false, 0) => &[Fault::Fails],
-            (false, _) => &[Fault::Disconnects],
+        let faults: &[Fault] = if changes.contains(&number) {
+            &[Fault::Fails, Fault::Disconnects, Fault::Interrupts]
+        } else {
+            &[Fault::Fails, Fault::Disconnects]
         };
         for &fault in faults {
             println!("request {number}: {fault:?}");
