@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// The modules of `proto/src`, lowest layer first. A module may import only from lower layers.
 const PROTO_LAYERS: &[&[&str]] = &[
-    &["hash", "latest", "rng", "sender", "setup", "tailscale", "time"],
+    &["audit", "hash", "latest", "rng", "sender", "setup", "tailscale", "time"],
     &["past_promises", "private_ranges", "stalls"],
     &["locks", "path_monitor", "transport_choice"],
     &["election", "membership"],

@@ -16,6 +16,7 @@
 //! | [`time`], [`rng`] | instants without `now()`, and a seeded generator |
 //! | `setup`, `sender` | the identity of this node, and of the sender of a datagram |
 //! | [`past_promises`] | when a voter last made a promise |
+//! | [`audit`] | the record of an admin command |
 //! | [`stalls`] | a record of short outages, for advice to the operator |
 //! | [`hash`], [`private_ranges`], [`tailscale`], `latest` | small helpers |
 //!
@@ -32,6 +33,7 @@
 //! | No leader despite a connected majority, because the preferred voter is partially partitioned | Only a voter with round trips to a quorum campaigns or claims a higher rank. |
 //! | The status still names a dead leader | Knowledge of a leader expires with its lease, even if it was relayed by other nodes. |
 
+pub mod audit;
 pub mod election;
 pub mod hash;
 mod latest;

@@ -37,6 +37,7 @@
 //! |---|---|
 //! | `server` | threads, listeners, connections and dispatch |
 //! | `access` | who a caller is, and what it may do |
+//! | `audit` | the record of each admin command |
 //! | `routes` | the route table and the handlers |
 //! | `context`, `response` | the input and output of a handler |
 //! | `shared`, `feed`, `known_locks` | the state and queues shared with the driver |
@@ -52,6 +53,7 @@
 //! 5. A cross-origin POST never reaches the node, and a cross-origin page cannot read a response.
 
 mod access;
+mod audit;
 mod context;
 mod feed;
 #[cfg(test)]

@@ -137,13 +137,8 @@ pub fn refused(
         _ => format!("{error_code}: {error}"),
     };
 
-    let exit = if may_have_changed(refusal) { Exit::Unavailable } else { Exit::Refused };
+    let exit = if refusal.may_have_taken_effect() { Exit::Unavailable } else { Exit::Refused };
     Failure { error_code: code, ..Failure::new(exit, message) }
-}
-
-/// Returns whether a failed command may have taken effect, wholly or in part.
-pub(super) fn may_have_changed(refusal: &RefusalResponse) -> bool {
-    refusal.error_code() == Some(ErrorCode::Timeout) || refusal.started == Some(true)
 }
 
 /// Returns this process's command line with the program's full path, because `sudo` may have a PATH

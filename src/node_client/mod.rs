@@ -24,6 +24,7 @@ use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode};
 use ringrift_client::api::{ErrorCode, ErrorResponse};
 use ringrift_client::listener::{self, UnknownListener};
+use ringrift_wire::UserName;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::io::{self, ErrorKind};
@@ -34,10 +35,12 @@ use super::exit::{Exit, Failure};
 use super::terminal::Progress;
 use crate::config::scalar::node_url;
 use crate::config::token::{self, READ_VARIABLE, Token};
+use crate::peer::USER_HEADER;
 use crate::peer::client::exchange;
 use crate::peer::dial::Proxy;
 use crate::peer::other_sources::retry_read;
 use crate::state::Installation;
+use crate::system::user_name::recorded_user;
 use crate::terminal::text::sanitize_json;
 
 /// The timeout for connecting, and for a read request.
@@ -234,6 +237,11 @@ pub fn read_token() -> Option<Token> {
     Token::new(&std::env::var(READ_VARIABLE).ok()?)
 }
 
+/// Returns the user who has run this command with `sudo`, so that the node records them instead of root.
+fn sudo_user() -> Option<UserName> {
+    Some(recorded_user(&std::env::var("SUDO_USER").ok()?))
+}
+
 /// Explains how to get access to a node that restricts reading.
 pub fn read_advice() -> String {
     let token = match std::env::var_os(READ_VARIABLE) {
@@ -407,7 +415,12 @@ pub async fn send(
         let path = path.to_owned();
         let host = node.authority();
         let request = move || {
-            let request = Request::builder().method(&method).uri(&path).header("host", &host);
+            let mut request = Request::builder().method(&method).uri(&path).header("host", &host);
+            if method == Method::POST
+                && let Some(user) = sudo_user()
+            {
+                request = request.header(USER_HEADER, user.as_str());
+            }
             match &token {
                 Some(token) => request.header("authorization", token.to_header()),
                 None => request,

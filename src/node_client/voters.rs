@@ -13,7 +13,7 @@ use ringrift_proto::election::MAX_TRANSFER_DURATION;
 use serde::de::DeserializeOwned;
 use std::time::Instant;
 
-use super::admin::{may_have_changed, refused};
+use super::admin::refused;
 use super::{HttpError, NodeUrl, failure, parse, raw_json, request};
 use crate::config::token;
 use crate::exit::Failure;
@@ -79,14 +79,14 @@ pub fn post(
 
             // The node's message may claim that nothing has changed, so it is left out.
             let advice = quorum_advice(&refusal);
-            if is_in_doubt && !may_have_changed(&refusal) {
+            if is_in_doubt && !refusal.may_have_taken_effect() {
                 let code = refusal.error_code;
                 return Err(unconfirmed(&format!("{addr} refused a retry with {code}{advice}")));
             }
             refusal.error += advice;
             return Err(refused(&addr, status, &refusal, token.is_some()));
         }
-        is_in_doubt |= may_have_changed(&refusal);
+        is_in_doubt |= refusal.may_have_taken_effect();
 
         let redirect = refusal.address.clone().flatten();
         // Two nodes may briefly redirect to each other, so pause before all but the first redirect.

@@ -7,7 +7,7 @@
 use core::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};
-use ringrift_wire::NodeId;
+use ringrift_wire::{NodeId, UserName};
 use std::io;
 use tokio::time::timeout;
 
@@ -21,6 +21,17 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of the response to a command, in bytes.
 pub(super) const MAX_RESPONSE: usize = 128 << 10;
 
+/// Names the user on whose behalf a command is sent, by another node or by root under `sudo`.
+pub(crate) const USER_HEADER: &str = "ringrift-user";
+
+/// A `POST` request for another node.
+pub(crate) struct ForwardedCommand<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) body: String,
+    /// The user who has given the command, if this node knows.
+    pub(crate) user: Option<UserName>,
+}
+
 /// Why a forwarded command has no response. The text is a clause in which "it" is the other node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ForwardError {
@@ -28,6 +39,8 @@ pub(crate) enum ForwardError {
     Unreachable(String),
     /// The node has not executed the command, and another attempt would fare no better.
     NotExecuted(String),
+    /// The node has another admin token or gossip key, and has not executed the command.
+    Unauthorized(String),
     /// The command was sent, and may have taken effect.
     NoResponse(String),
 }
@@ -35,6 +48,9 @@ pub(crate) enum ForwardError {
 impl ForwardError {
     fn from_connect_error(error: io::Error) -> Self {
         match error.downcast::<Refusal>() {
+            Ok(refusal) if refusal.status == Refusal::UNAUTHORIZED.status => {
+                Self::Unauthorized(refusal.to_string())
+            }
             Ok(refusal) => Self::NotExecuted(refusal.to_string()),
             Err(error) => Self::Unreachable(format!("it is unreachable: {error}")),
         }
@@ -42,35 +58,26 @@ impl ForwardError {
 }
 
 impl Peers {
-    /// Sends `POST path` to another node and returns its response. `execution_timeout` is the time
-    /// allowed for executing the command.
-    ///
-    /// # Errors
-    /// Fails if no authenticated response arrives. The message is a clause in which "it" refers to
-    /// that node.
-    pub async fn forward_command(
-        &self,
-        node: NodeId,
-        path: &str,
-        body: String,
-        execution_timeout: Duration,
-    ) -> Result<(StatusCode, Bytes), String> {
-        match self.send_command(node, path, body, execution_timeout).await {
-            Ok(response) => Ok(response),
-            Err(
-                ForwardError::Unreachable(why)
-                | ForwardError::NotExecuted(why)
-                | ForwardError::NoResponse(why),
-            ) => Err(why),
+    /// Returns whether a node accepts this one's commands, or `None` if it does not respond.
+    pub(crate) async fn accepts_commands(&self, node: NodeId) -> Option<bool> {
+        // No command has this path, so a node that accepts the request responds with 404.
+        let command = ForwardedCommand { path: "/", body: String::new(), user: None };
+        match self.send_command(node, command, Duration::ZERO).await {
+            Ok(_) => Some(true),
+            Err(ForwardError::Unauthorized(_)) => Some(false),
+            Err(_) => None,
         }
     }
 
-    /// Like [`Self::forward_command`], but the error says whether the command may have taken effect.
+    /// Sends a command to another node and returns its response. `execution_timeout` is the time
+    /// allowed for executing the command.
+    ///
+    /// # Errors
+    /// Fails if no authenticated response arrives.
     pub(crate) async fn send_command(
         &self,
         node: NodeId,
-        path: &str,
-        body: String,
+        command: ForwardedCommand<'_>,
         execution_timeout: Duration,
     ) -> Result<(StatusCode, Bytes), ForwardError> {
         if self.secrets.load().sealing_keys().is_empty() {
@@ -87,10 +94,13 @@ impl Peers {
 
         let send = async {
             let Some(channel) = channel else {
-                return self.forward_command_keyless(target, path, body).await;
+                return self.forward_command_keyless(target, command).await;
             };
-            let request = Request::post(path).header("host", node.as_str());
-            let response = exchange(channel, request, body, MAX_RESPONSE).await;
+            let mut request = Request::post(command.path).header("host", node.as_str());
+            if let Some(user) = command.user {
+                request = request.header(USER_HEADER, user.as_str());
+            }
+            let response = exchange(channel, request, command.body, MAX_RESPONSE).await;
             response.map_err(|error| ForwardError::NoResponse(error.to_string()))
         };
         timeout(CONNECT_TIMEOUT + execution_timeout, send)

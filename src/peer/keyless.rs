@@ -13,7 +13,7 @@
 use core::net::SocketAddr;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};
-use ringrift_wire::{BlobKind, Key, NodeId};
+use ringrift_wire::{BlobKind, Key, NodeId, UserName};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::client::exchange;
-use super::commands::{CONNECT_TIMEOUT, ForwardError, MAX_RESPONSE};
+use super::commands::{CONNECT_TIMEOUT, ForwardError, ForwardedCommand, MAX_RESPONSE};
 use super::outbound::Target;
 use super::sealed_json::{open, seal};
 use super::upgrade::{self, Head};
@@ -60,6 +60,9 @@ struct SealedRequest {
     counter: u64,
     path: String,
     body: String,
+    /// See [`ForwardedCommand::user`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -76,7 +79,8 @@ struct SealedResponse {
 pub struct KeylessCommand {
     pub path: String,
     pub body: String,
-    sender: NodeId,
+    pub user: Option<UserName>,
+    pub sender: NodeId,
     counter: u64,
     key: Key,
 }
@@ -125,7 +129,7 @@ impl Peers {
             return Err(CommandError::Unsupported);
         }
 
-        let SealedRequest { to, from, process, counter, path, body, .. } =
+        let SealedRequest { to, from, process, counter, path, body, user, .. } =
             open(&key, BlobKind::Command, sealed).ok_or(CommandError::Unauthorized)?;
         let sender: NodeId = from.parse().map_err(|_| CommandError::Unauthorized)?;
 
@@ -137,7 +141,8 @@ impl Peers {
         if !is_accepted {
             return Err(CommandError::Unauthorized);
         }
-        Ok(KeylessCommand { path, body, sender, counter, key })
+        let user = user.and_then(|user| user.parse().ok());
+        Ok(KeylessCommand { path, body, user, sender, counter, key })
     }
 
     /// Seals a request for `target`, and returns it with its counter.
@@ -145,8 +150,7 @@ impl Peers {
         &self,
         key: &Key,
         target: Target,
-        path: &str,
-        body: String,
+        command: ForwardedCommand<'_>,
     ) -> io::Result<(String, u64)> {
         let request = SealedRequest {
             version: VERSION,
@@ -156,8 +160,9 @@ impl Peers {
             from: self.node.to_string(),
             process: self.status.load().boot.nonce,
             counter: self.next_counter(),
-            path: path.to_owned(),
-            body,
+            path: command.path.to_owned(),
+            body: command.body,
+            user: command.user.map(|user| user.as_str().to_owned()),
         };
         Ok((seal(key, BlobKind::Command, &request)?, request.counter))
     }
@@ -165,8 +170,7 @@ impl Peers {
     pub(super) async fn forward_command_keyless(
         &self,
         target: Target,
-        path: &str,
-        body: String,
+        command: ForwardedCommand<'_>,
     ) -> Result<(StatusCode, Bytes), ForwardError> {
         use ForwardError::{NoResponse, NotExecuted, Unreachable};
 
@@ -181,7 +185,7 @@ impl Peers {
             .map_err(|error| Unreachable(format!("it is unreachable: {error}")))?;
 
         let (sealed, counter) = self
-            .seal_request(key, target, path, body)
+            .seal_request(key, target, command)
             .map_err(|error| NotExecuted(error.to_string()))?;
         let request = Request::post(COMMAND_PATH).header("host", target.address.to_string());
         let response = exchange(stream, request, sealed, MAX_RESPONSE).await;
@@ -195,8 +199,10 @@ impl Peers {
             _ if matches!(status, StatusCode::OK | StatusCode::INTERNAL_SERVER_ERROR) => {
                 Err(NoResponse("its response cannot be authenticated".to_owned()))
             }
+            _ if status == StatusCode::UNAUTHORIZED => {
+                Err(ForwardError::Unauthorized(Refusal::UNAUTHORIZED.to_string()))
+            }
             _ => Err(NotExecuted(match status {
-                StatusCode::UNAUTHORIZED => Refusal::UNAUTHORIZED.to_string(),
                 StatusCode::UPGRADE_REQUIRED => {
                     "it runs an earlier release: upgrade that node".to_owned()
                 }
@@ -214,7 +220,8 @@ impl Peers {
         let path = format!("{CONNECT_PATH}{service}");
         let mut headers = upgrade::headers(CONNECT_PROTOCOL);
         if let Some(key) = self.secrets.load().sealing_keys().first() {
-            let (proof, _) = self.seal_request(key, target, &path, String::new())?;
+            let command = ForwardedCommand { path: &path, body: String::new(), user: None };
+            let (proof, _) = self.seal_request(key, target, command)?;
             headers += &format!("{PROOF_HEADER}: {proof}\r\n");
         }
 

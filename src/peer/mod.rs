@@ -72,7 +72,7 @@ use secrets::Secrets;
 use stream_sources::StreamSources;
 
 pub use channel::{Channel, Protocol};
-pub(crate) use commands::ForwardError;
+pub(crate) use commands::{ForwardError, ForwardedCommand, USER_HEADER};
 pub use hello::{Purpose, Refusal, StreamOrigin};
 pub use inbound::{Authenticated, Incoming, is_peer_request};
 pub use keyless::{COMMAND_PATH, CommandError};

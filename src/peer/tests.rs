@@ -51,7 +51,8 @@ fn status_of(receiver: &Peers, request: &str) -> u16 {
 
 fn sealed(sender: &Peers, path: &str) -> String {
     let (key, target) = (&sender.secrets.load().sealing_keys()[0], sender.target(id(VOTERS[0])));
-    sender.seal_request(key, target.unwrap(), path, String::new()).unwrap().0
+    let command = ForwardedCommand { path, body: String::new(), user: None };
+    sender.seal_request(key, target.unwrap(), command).unwrap().0
 }
 
 #[test]

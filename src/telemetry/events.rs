@@ -9,12 +9,13 @@
 //! 2. An event's JSON is at most [`MAX_FIELDS_BYTES`] long.
 //! 3. Text supplied by a peer is logged as a field, never as the message.
 
+use ringrift_proto::audit::AdminCommand;
 use ringrift_proto::election::{Event as ElectionEvent, WorkCause, refusal_reason};
 use ringrift_proto::locks::LockEvent;
 use ringrift_proto::membership::{Event as Member, Refutation};
 use ringrift_proto::node::Event;
 use ringrift_proto::time::format_duration;
-use ringrift_wire::{JobKey, NodeId, Outcome};
+use ringrift_wire::{JobKey, NodeId, Outcome, UserName};
 use serde_json::{Map, Value, json};
 use tracing::Level;
 
@@ -25,6 +26,7 @@ pub const MAX_FIELDS_BYTES: usize = 768;
 // them.
 const ELECTION: &str = "ringrift_proto::election";
 const MEMBERSHIP: &str = "ringrift_proto::membership";
+const AUDIT: &str = "ringrift_proto::audit";
 const LOCKS: &str = "ringrift_proto::locks";
 
 /// A kind of event that is published on `GET /events`.
@@ -350,6 +352,14 @@ events! {
             { member = name.as_str(), address = address.to_string() }
             says format_args!("{name} at {address} presented a join token and received the gossip keys");
     }
+    admin_command: "this node executed an admin command; `succeeded` is false if it failed after it had begun, and `user` is null over TCP" {
+        Event::AdminCommand(command @ AdminCommand { origin, has_succeeded, .. }) =>
+            AUDIT INFO "admin command" {
+                command = command.to_string(), user = origin.user.as_ref().map(UserName::as_str),
+                machine = origin.machine.to_string(), succeeded = has_succeeded
+            }
+            says admin_command(command);
+    }
     foreign_address: "a message claiming to be from a voter came from an unknown address" {
         Event::ForeignAddress { voter } =>
             ELECTION WARN "voter message from a foreign address" { voter = voter.as_str() }
@@ -373,6 +383,12 @@ pub const fn is_published(event: &Event) -> bool {
                 | ElectionEvent::WorkControlled { cause: WorkCause::Stop | WorkCause::Start, .. }
         )
     )
+}
+
+fn admin_command(command: &AdminCommand) -> String {
+    let user = command.origin.user.as_ref().map_or("an admin", UserName::as_str);
+    let outcome = if command.has_succeeded { "" } else { ", which failed after it had begun" };
+    format!("{user} on {} ran `{command}`{outcome}", command.origin.machine)
 }
 
 fn job_ended(job: JobKey, node: NodeId, outcome: Outcome, exit_status: Option<u8>) -> String {

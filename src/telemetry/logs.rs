@@ -125,6 +125,7 @@ pub(crate) mod tests {
     use crate::telemetry::fixtures::{NOW, id};
     use crate::telemetry::log_queue::MAX_WAITING_LINES;
     use core::time::Duration;
+    use ringrift_proto::audit::{AdminCommand, Machine, Origin};
     use ringrift_proto::election::{
         self, ElectionCause, ElectionLoss, Event as ElectionEvent, LossCause, WorkCause,
     };
@@ -244,6 +245,15 @@ pub(crate) mod tests {
                 "INFO",
             ),
             (Event::ForeignAddress { voter: a }, "WARN"),
+            (
+                Event::AdminCommand(AdminCommand {
+                    name: "voters remove",
+                    subject: Some(a),
+                    origin: Origin { user: Some(job.user), machine: Machine::Node(a) },
+                    has_succeeded: true,
+                }),
+                "INFO",
+            ),
             (Event::MachineAdmitted { name: a, address: ([192, 0, 2, 1], 8770).into() }, "INFO"),
             (Event::Lock(LockEvent::Acquired { lock, holder: a, token: 3 }), "INFO"),
             (Event::Lock(LockEvent::Released { lock, holder: a, token: 3 }), "INFO"),
@@ -341,7 +351,7 @@ pub(crate) mod tests {
         };
         count("ringrift_proto=debug", |_| true);
         count("ringrift_proto::election=debug", |event| {
-            !matches!(event, Event::Member(_) | Event::MachineAdmitted { .. } | Event::Lock(_))
+            matches!(event, Event::Election(_) | Event::ForeignAddress { .. })
         });
         count("ringrift_proto::membership=debug", |event| {
             matches!(event, Event::Member(_) | Event::MachineAdmitted { .. })

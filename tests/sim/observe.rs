@@ -400,7 +400,7 @@ impl World {
         let event = match event {
             Event::Election(event) => event,
             Event::Member(event) => return self.on_member_event(host, event),
-            Event::Lock(_) | Event::MachineAdmitted { .. } => return,
+            Event::Lock(_) | Event::MachineAdmitted { .. } | Event::AdminCommand(_) => return,
             Event::ForeignAddress { .. } => {
                 return self.coverage.hit(CoveragePoint::ForeignAddress);
             }

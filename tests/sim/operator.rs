@@ -157,7 +157,10 @@ impl World {
                 self.lock_requests.insert(command_id);
                 return;
             }
-            Command::Stop | Command::Readmit { .. } | Command::RecordAdmission { .. } => return,
+            Command::Stop
+            | Command::Readmit { .. }
+            | Command::RecordAdmission { .. }
+            | Command::RecordCommand(_) => return,
         };
         if self.hosts[host].process.is_some() {
             let losses = self.losses[host];

@@ -79,7 +79,7 @@ impl Transcript {
             Event::Election(event) => self.describe_election(id, event),
             Event::Member(event) => describe_member(id, event),
             Event::Lock(event) => Some(format!("lock event: {event:?}")),
-            Event::MachineAdmitted { .. } => None,
+            Event::MachineAdmitted { .. } | Event::AdminCommand(_) => None,
             Event::ForeignAddress { voter } => {
                 Some(format!("ignores {voter} from a foreign address"))
             }

@@ -102,6 +102,12 @@ pub struct RefusalResponse {
 }
 
 impl RefusalResponse {
+    /// Returns whether the command may have taken effect, wholly or in part.
+    #[must_use]
+    pub fn may_have_taken_effect(&self) -> bool {
+        self.error_code() == Some(ErrorCode::Timeout) || self.started == Some(true)
+    }
+
     /// Returns the error code, if it is one that [`ErrorCode`] lists.
     #[must_use]
     pub fn error_code(&self) -> Option<ErrorCode> {

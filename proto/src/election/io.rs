@@ -6,6 +6,7 @@ use ringrift_wire::{Beacon, LockResult, Message, NodeId, WorkStop};
 
 use super::record::Persisted;
 use super::{Event, LossCause, PeerHealth, Refused, StopCause, Succession, safety};
+use crate::audit::AdminCommand;
 use crate::locks::LockCommand;
 use crate::sender::Sender;
 use crate::time::Instant;
@@ -117,6 +118,8 @@ pub enum Command {
     Lock(Box<LockCommand>),
     /// Emit the event for a machine that joins with a token. Handled by [`crate::node`].
     RecordAdmission { name: NodeId, address: SocketAddr },
+    /// Emit the event for an admin command. Handled by [`crate::node`].
+    RecordCommand(Box<AdminCommand>),
     /// Resign and leave the cluster, because the process is shutting down. A leader may remain
     /// leader for up to a second while it looks for a successor.
     Stop,

@@ -3,6 +3,7 @@
 use core::net::SocketAddr;
 use ringrift_wire::NodeId;
 
+use crate::audit::AdminCommand;
 use crate::locks::LockEvent;
 use crate::{election, membership};
 
@@ -22,4 +23,6 @@ pub enum Event {
         name: NodeId,
         address: SocketAddr,
     },
+    /// This node has executed an operator's command.
+    AdminCommand(AdminCommand),
 }

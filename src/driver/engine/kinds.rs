@@ -18,7 +18,8 @@ pub(super) const fn changes_leadership(output: &Output) -> bool {
             Event::Member(_)
             | Event::Lock(_)
             | Event::ForeignAddress { .. }
-            | Event::MachineAdmitted { .. },
+            | Event::MachineAdmitted { .. }
+            | Event::AdminCommand(_),
         ) => false,
         Output::Send { message: Message::Release(_), .. } => true,
         Output::Persist { .. }

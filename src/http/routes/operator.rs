@@ -64,7 +64,9 @@ pub(in crate::http) fn reason(body: &[u8]) -> Result<String, HttpResponse> {
 }
 
 /// Parses a JSON request body. An empty body yields the default.
-pub(super) fn parse<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, HttpResponse> {
+pub(in crate::http) fn parse<T: DeserializeOwned + Default>(
+    body: &[u8],
+) -> Result<T, HttpResponse> {
     let body = decode_strict(body).map_err(HttpResponse::bad_request)?;
     if body.trim().is_empty() {
         return Ok(T::default());

@@ -12,6 +12,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use ringrift_client::api::ErrorCode;
+use ringrift_proto::audit::Origin;
 use ringrift_proto::node::{Command, Refused, Reply};
 use ringrift_wire::NodeId;
 use std::sync::Arc;
@@ -236,21 +237,35 @@ impl Server {
         }
 
         let path = parts.uri.path();
+        let origin = self.origin(parts, client).await;
         if let Some(node) = routes::target_node(&parts.uri)?
             && node != self.shared.info.node
         {
-            return Ok(self.forward_command(node, path, &body, None).await);
+            return Ok(self.forward_command(node, path, &body, origin.user, None).await);
         }
 
-        let (response, forward_to) = self.execute_locally(action, &body).await?;
+        let (response, forward_to) = self.execute_and_record(action, path, &body, origin).await;
         let Some(node) = forward_to else { return Ok(response) };
         let own_refusal = serde_json::from_str(&response.body).ok();
-        Ok(self.forward_command(node, path, &body, own_refusal).await)
+        Ok(self.forward_command(node, path, &body, origin.user, own_refusal).await)
     }
 
     /// Executes an action on this node. Returns the response and, if another node has to execute it
     /// instead, that node.
-    pub(super) async fn execute_locally(
+    pub(super) async fn execute_and_record(
+        &self,
+        action: Action,
+        path: &str,
+        body: &[u8],
+        origin: Origin,
+    ) -> (HttpResponse, Option<NodeId>) {
+        let result = self.execute(action, body).await;
+        let (response, forward_to) = result.unwrap_or_else(|error| (error, None));
+        self.record(origin, path, body, &response);
+        (response, forward_to)
+    }
+
+    async fn execute(
         &self,
         action: Action,
         body: &[u8],

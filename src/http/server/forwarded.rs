@@ -8,7 +8,8 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use ringrift_client::api::{ErrorCode, RefusalResponse};
-use ringrift_wire::NodeId;
+use ringrift_proto::audit::{Machine, Origin};
+use ringrift_wire::{NodeId, UserName};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -17,10 +18,11 @@ use tokio::time::timeout;
 use super::connections::ConnectionSlot;
 use super::state::Server;
 use crate::config::text::decode_strict;
+use crate::http::audit::named_user;
 use crate::http::context::seconds;
 use crate::http::response::{HttpResponse, Payload};
 use crate::http::routes::{self, admission, history, operator, status, work};
-use crate::peer::{CommandError, ForwardError, Incoming, Purpose, Revocation};
+use crate::peer::{CommandError, ForwardError, ForwardedCommand, Incoming, Purpose, Revocation};
 use crate::state::summary::PATH as SUMMARY_PATH;
 use crate::state::work_run::PATH as WORK_PATH;
 
@@ -35,12 +37,14 @@ impl Server {
         node: NodeId,
         path: &str,
         body: &[u8],
+        user: Option<UserName>,
         own_refusal: Option<RefusalResponse>,
     ) -> HttpResponse {
         let forward = async {
             let body =
                 decode_strict(body).map_err(|why| ForwardError::NotExecuted(why.to_owned()))?;
-            self.shared.peers.send_command(node, path, body.into_owned(), self.limits.command).await
+            let command = ForwardedCommand { path, body: body.into_owned(), user };
+            self.shared.peers.send_command(node, command, self.limits.command).await
         };
 
         let (reason, is_unreachable) = match forward.await {
@@ -60,7 +64,9 @@ impl Server {
                 );
             }
             Err(ForwardError::Unreachable(reason)) => (reason, true),
-            Err(ForwardError::NotExecuted(reason)) => (reason, false),
+            Err(ForwardError::NotExecuted(reason) | ForwardError::Unauthorized(reason)) => {
+                (reason, false)
+            }
         };
 
         let error = format!("cannot forward the command to {node}: {reason}");
@@ -86,12 +92,17 @@ impl Server {
         slot: ConnectionSlot,
     ) -> io::Result<()> {
         let is_command = incoming.request.purpose == Purpose::Command;
+        let machine = match incoming.request.node {
+            Some(node) => Machine::Node(node),
+            None => Machine::Address(incoming.source.ip().to_canonical()),
+        };
         let revocation = incoming.request.revocation.clone();
         let progress = Notify::new();
         let service = service_fn(|request| async {
             progress.notify_one();
             slot.set_busy();
-            let response = self.respond_to_node(is_command, &revocation, &slot, request).await;
+            let response =
+                self.respond_to_node(is_command, machine, &revocation, &slot, request).await;
             slot.set_idle();
             Ok::<Response<Payload>, Infallible>(response.unwrap_or_else(|error| error).into())
         });
@@ -114,6 +125,7 @@ impl Server {
     async fn respond_to_node(
         &self,
         is_command: bool,
+        machine: Machine,
         revocation: &Revocation,
         slot: &ConnectionSlot,
         request: Request<Body>,
@@ -126,7 +138,10 @@ impl Server {
         }
 
         match (parts.method, parts.uri.path()) {
-            (Method::POST, path) if is_command => Ok(self.execute_forwarded(path, &body).await),
+            (Method::POST, path) if is_command => {
+                let origin = Origin { user: named_user(&parts.headers), machine };
+                Ok(self.execute_forwarded(path, &body, origin).await)
+            }
             (Method::GET, "/status") => {
                 Ok(self.with_context(|context| status::page(context, true, false)))
             }
@@ -166,7 +181,8 @@ impl Server {
                 }
             })?;
 
-        let response = self.execute_forwarded(&command.path, command.body.as_bytes()).await;
+        let origin = Origin { user: command.user, machine: Machine::Node(command.sender) };
+        let response = self.execute_forwarded(&command.path, command.body.as_bytes(), origin).await;
         let sealed = command.seal_response(response.status, response.body).map_err(|error| {
             HttpResponse::error(
                 StatusCode::INTERNAL_SERVER_ERROR,
@@ -178,10 +194,9 @@ impl Server {
     }
 
     /// Executes a forwarded command locally. It is never forwarded again.
-    async fn execute_forwarded(&self, path: &str, body: &[u8]) -> HttpResponse {
+    async fn execute_forwarded(&self, path: &str, body: &[u8], origin: Origin) -> HttpResponse {
         let Some(action) = routes::action_at(path) else { return routes::not_found() };
-        match self.execute_locally(action, body).await {
-            Ok((response, _)) | Err(response) => response,
-        }
+        let (response, _) = self.execute_and_record(action, path, body, origin).await;
+        response
     }
 }

@@ -78,8 +78,13 @@ impl Server {
         if let LockOp::Handover { to } = command.op {
             self.require(self.identify(parts, client, Access::Admin).await, Access::Admin)?;
             client.extend_timeout(wait + command.timeout);
-            let answer = self.move_lock(command, to).await.map_err(unavailable)?;
-            return Ok(response::from_move(&command, to, answer));
+            let origin = self.origin(parts, client).await;
+            let response = match self.move_lock(command, to).await {
+                Ok(answer) => response::from_move(&command, to, answer),
+                Err(error) => unavailable(error),
+            };
+            self.record(origin, parts.uri.path(), body, &response);
+            return Ok(response);
         }
         client.extend_timeout(wait + command.timeout);
 
