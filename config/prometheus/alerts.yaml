@@ -284,12 +284,21 @@ groups:
           description: >-
             Other voters reach both, so a firewall between them is probably blocking port 8770. `ringrift-p2p status` names them.
           runbook: docs/runbook.md#nodes-cannot-reach-each-other
+      - alert: RingriftInsecure
+        # Turning encryption on, or changing the admin token, passes through this state.
+        expr: max by (job) (ringrift_p2p_problem{problem="insecure"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The gossip of {{ $labels.job }} can be forged, or its voters have different admin tokens'
+          description: '`ringrift-p2p status` names the voters and the remedy.'
+          runbook: docs/runbook.md#the-cluster-is-insecure
       - alert: RingriftProblem
         # The excluded problems either have their own alert, or reflect an operator's decision. A program that keeps
         # recovering and failing again may never reach its own alert. The rule avoids changes(), because
         # VictoriaMetrics counts the first sample of a new node as a change.
         expr: >-
-          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|two_clusters|store_failed|leader_unhealthy|work_stop.*|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|holder_stuck|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
+          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|two_clusters|store_failed|leader_unhealthy|work_stop.*|leader_lost|other_key|insecure|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|holder_stuck|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
           or max by (job, problem) (max_over_time(ringrift_p2p_problem{problem="program_failing"}[5m])
           - min_over_time(ringrift_p2p_problem{problem="program_failing"}[5m])) > 0
         for: 15m

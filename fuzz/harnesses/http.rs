@@ -76,6 +76,7 @@ fn start() -> Handle {
         unreadable: Default::default(),
         forward_limit: Default::default(),
         token: None,
+        has_empty_token: false,
         read_token: None,
         tcp_peers: Default::default(),
         shadow: None,
@@ -98,7 +99,6 @@ fn start() -> Handle {
         locks: Arc::default(),
         random: || Ok(7),
         shares_localhost: Arc::default(),
-        has_empty_token: false,
     };
     let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
     // Disable streaming responses, which never end.

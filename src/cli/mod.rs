@@ -28,6 +28,7 @@ mod orchestrator;
 mod recovery;
 mod rollout;
 pub(crate) mod run;
+mod security;
 mod services;
 mod setup;
 mod shadow;

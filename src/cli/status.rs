@@ -16,7 +16,7 @@ use std::io::{self, IsTerminal as _};
 use std::thread;
 
 use super::target::{NamedArgs, ShowArgs};
-use super::{diagnose, leader_work, locks, services};
+use super::{diagnose, leader_work, locks, security, services};
 use crate::exit::{Exit, Failure};
 use crate::node_client::NodeUrl;
 use crate::state::summary::MAX_LISTED_LOCKS;
@@ -251,6 +251,9 @@ fn render(
     }
     if let Some(summary) = summary {
         render_work(out, summary);
+    }
+    if let Some(access) = &status.access {
+        out.push_str(&line("security", &security::describe(&status.gossip, access)));
     }
     render_this_node(out, status);
 

@@ -41,6 +41,20 @@ impl Readers {
         self.networks.iter().any(|network| network.contains(&ip.to_canonical()))
     }
 
+    /// Returns the entries as they are written in the configuration.
+    #[must_use]
+    pub fn entries(&self) -> Vec<String> {
+        let mut entries = Vec::new();
+        if self.all {
+            entries.push("all".to_owned());
+        }
+        if self.private {
+            entries.push("private".to_owned());
+        }
+        entries.extend(self.networks.iter().map(ToString::to_string));
+        entries
+    }
+
     /// Adds one entry, or several that are separated by commas or spaces.
     fn insert(&mut self, entry: &Value) -> Result<(), String> {
         let Some(text) = entry.text().map(strip_quotes) else {
@@ -79,15 +93,7 @@ fn to_canonical(network: IpNet) -> IpNet {
 
 impl ToValue for Readers {
     fn to_value(&self) -> Option<Json> {
-        let mut entries = Vec::new();
-        if self.all {
-            entries.push("all".to_owned());
-        }
-        if self.private {
-            entries.push("private".to_owned());
-        }
-        entries.extend(self.networks.iter().map(ToString::to_string));
-        Some(entries.into())
+        Some(self.entries().into())
     }
 }
 

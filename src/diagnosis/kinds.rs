@@ -106,6 +106,8 @@ kinds! {
     ForwardFull = "forward_full" Warning: "`forward` has reached its connection limit in the last minute",
     KeyFileUnusable = "key_file_unusable" Warning: "this node would fail to read its gossip keys on the next start",
     KeyFileChanged = "key_file_changed" Warning: "the key file differs from the gossip keys that this node uses",
+    Insecure = "insecure" Warning:
+        "voters are on public addresses without a gossip key, accept plaintext despite one, or refuse each other's admin token",
     Configuration = "configuration" Warning:
         "the node warned about its configuration at startup, or its settings differ from another node's",
     Stalls = "stalls" Info:

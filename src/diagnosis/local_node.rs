@@ -3,7 +3,6 @@
 use super::advice::{admin_command, sentence};
 use super::{Kind, Problems};
 use crate::config::FileState;
-use crate::state::plaintext_warning;
 
 /// The disk usage, in percent, at which a disk counts as full.
 const DISK_FULL_PERCENT: f64 = 98.0;
@@ -17,8 +16,7 @@ impl Problems<'_> {
         self.check_pending_keys();
 
         let context = self.context;
-        let plaintext = plaintext_warning(&context.info.keys.load().public);
-        for warning in context.info.warnings.iter().chain(&plaintext) {
+        for warning in &context.info.warnings {
             self.add(Kind::Configuration, sentence(context, warning), None);
         }
         if context.info.address.ip() == context.info.initial_ip
@@ -125,8 +123,7 @@ impl Problems<'_> {
             in_file.join(", "),
             in_use.join(", ")
         );
-        let fix = "Finish the rotation on all nodes, as in \"Rotate a key\" in docs/networks.md, or \
-                   restore the file";
+        let fix = "Finish the rotation with `ringrift-p2p rollout key FILE`, or restore the file";
         self.add(Kind::KeyFileChanged, text, fix.to_owned());
     }
 

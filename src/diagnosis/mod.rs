@@ -24,6 +24,7 @@ mod locks;
 mod network;
 mod other_clusters;
 pub(crate) mod peers;
+mod security;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -83,6 +84,7 @@ fn diagnose(context: &Snapshot<'_>) -> Vec<(Kind, Problem)> {
     problems.check_paths();
     problems.check_voters();
     problems.check_peers();
+    problems.check_security();
     problems.check_local_node();
     problems.check_lock_table();
     problems.check_work();

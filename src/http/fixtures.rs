@@ -49,6 +49,7 @@ pub(crate) fn info_of(status: &Status) -> NodeInfo {
         strangers: Default::default(),
         forward_limit: Default::default(),
         token: None,
+        has_empty_token: false,
         read_token: None,
         tcp_peers: Default::default(),
         shadow: None,

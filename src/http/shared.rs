@@ -61,9 +61,6 @@ pub struct Shared {
     pub random: fn() -> io::Result<u64>,
     /// Whether connections from localhost may originate on other hosts, through a local relay.
     pub shares_localhost: Arc<AtomicBool>,
-    /// Whether the admin token is configured, but empty. That restricts commands like a token that
-    /// nobody knows.
-    pub has_empty_token: bool,
 }
 
 impl Shared {

@@ -73,6 +73,9 @@ pub struct NodeInfo {
     pub forward_limit: ArcSwapOption<ForwardLimit>,
     /// The admin token. Without one, local processes may send commands.
     pub token: Option<Token>,
+    /// Whether the admin token is configured, but empty. That restricts commands like a token that
+    /// nobody knows.
+    pub has_empty_token: bool,
     /// The token that grants read access from anywhere.
     pub read_token: Option<Token>,
     /// The peers that are currently reached over TCP.
@@ -132,6 +135,11 @@ impl NodeInfo {
         }
     }
 
+    /// Returns whether the node has a gossip key, but does not insist on it.
+    pub(crate) fn accepts_plaintext(&self) -> bool {
+        plaintext_warning(&self.keys.load().public).is_some()
+    }
+
     pub(crate) fn work_setup(&self) -> WorkSetup {
         let host = self.config.hosts.get(&self.node);
         WorkSetup {
@@ -148,6 +156,8 @@ impl NodeInfo {
             is_last_resort: self.summary.is_last_resort.load(Ordering::Relaxed),
             lock_table_error: self.lock_table_error.load().as_deref().map(truncate),
             store_error: status.election.store_problem.as_ref().map(truncate),
+            accepts_plaintext: self.accepts_plaintext(),
+            token_refused_by: Vec::clone(&self.summary.token_refused_by.load()),
             stalls: status.stalls.iter().map(stall_report).collect(),
         }
     }

@@ -241,6 +241,8 @@ pub struct SummaryFeed {
     pub work_placement: ArcSwap<WorkPlacement>,
     /// See [`LocalFaults::is_last_resort`].
     pub is_last_resort: AtomicBool,
+    /// See [`LocalFaults::token_refused_by`].
+    pub token_refused_by: ArcSwap<Vec<String>>,
     /// The run that an operator has last asked this node for.
     pub work_run: ArcSwapOption<WorkRun>,
     /// See `WorkSummary::restarted_in_term`; zero means `None`.

@@ -77,10 +77,10 @@ pub use operator::{
 pub use probes::{HealthResponse, LeaderResponse, ReadyResponse, StateEvent, TargetGroup};
 pub use services::{Evidence, Health, ServiceReport, Stage};
 pub use status::{
-    AdvertisedAddress, CommandExit, ComparedField, ConfigVersion, GossipKeys, KnownPeer,
-    LeaderConsensus, LeadershipConsistency, LostLeader, NextLeader, NodeSummary, PartitionInfo,
-    PeerInfo, Problem, ShadowInfo, StatusResponse, StopReport, Verdicts, VoteStoreInfo,
-    VoterHealth, VoterInfo, VoterReach, WorkInfo,
+    AccessInfo, AdvertisedAddress, CommandExit, ComparedField, ConfigVersion, GossipKeys,
+    KnownPeer, LeaderConsensus, LeadershipConsistency, LostLeader, NextLeader, NodeSummary,
+    PartitionInfo, PeerInfo, Problem, ShadowInfo, StatusResponse, StopReport, Verdicts,
+    VoteStoreInfo, VoterHealth, VoterInfo, VoterReach, WorkInfo,
 };
 
 pub use voters::{NextVoter, StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse};

@@ -155,6 +155,9 @@ pub struct StatusResponse {
     /// The access settings in the section `http`, which a node started with `--join` adopts.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub http: Map<String, Value>,
+    /// Who may use this node's API; `None` from a node of the previous release.
+    #[serde(default)]
+    pub access: Option<AccessInfo>,
     /// Always 0. This field and the following ones exist for clients of the Python orchestrator.
     pub work_queue_size: u64,
     /// Always 0.
@@ -174,6 +177,21 @@ impl StatusResponse {
     pub fn lease_mode(&self) -> Option<LeaseMode> {
         LeaseMode::from_name(&self.lease_mode)
     }
+}
+
+/// Who may use a node's API, with the defaults applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct AccessInfo {
+    /// Who may read besides the members: `all`, `private`, and networks.
+    pub readers: Vec<String>,
+    /// Whether the read token admits other readers.
+    pub read_token: bool,
+    /// The local users who are admins without a token: `all`, or else some of `root`, `node_user` and
+    /// `group:NAME`.
+    pub admins: Vec<String>,
+    /// Whether the admin token admits other admins.
+    pub admin_token: bool,
 }
 
 /// A condition that needs an operator's attention.

@@ -5,6 +5,7 @@
 //! the number of nodes. While nothing changes, each [`Subscription`] costs one short exchange every
 //! ten seconds.
 
+mod admin_token;
 mod compile;
 mod leader_work;
 mod outage;
@@ -77,6 +78,14 @@ pub(super) fn spawn(
         let _guard = runtime.enter();
         Timer::new()?
     };
+
+    if info.token.is_some() {
+        runtime.spawn(admin_token::watch(
+            Arc::clone(&status),
+            Arc::clone(&info),
+            Arc::clone(&peers),
+        ));
+    }
 
     let updater =
         Updater { status, info, peers, timer, ticked: Notify::new(), work: RefCell::default() };

@@ -26,7 +26,7 @@ use core::net::IpAddr;
 use core::sync::atomic::Ordering;
 use hyper::header::{self, HeaderValue};
 use hyper::{HeaderMap, StatusCode};
-use ringrift_client::api::ErrorCode;
+use ringrift_client::api::{AccessInfo, ErrorCode};
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::Health;
 
@@ -60,7 +60,7 @@ pub(super) struct Caller {
     token: Access,
     /// Whether TCP from localhost may come from another machine.
     shares_localhost: bool,
-    /// See [`Shared::has_empty_token`].
+    /// See [`NodeInfo::has_empty_token`].
     has_empty_token: bool,
     /// Whether a member gossips from the caller's address, as through a proxy. This is looked up
     /// only for a caller that could not read otherwise.
@@ -101,7 +101,7 @@ impl Caller {
         let info = &shared.info;
         let mut caller = Self {
             shares_localhost: shared.shares_localhost.load(Ordering::Relaxed),
-            has_empty_token: shared.has_empty_token,
+            has_empty_token: info.has_empty_token,
             ..Self::new(client.peer, headers, info)
         };
 
@@ -274,6 +274,28 @@ impl Caller {
         let error =
             format!("admin commands need root, the node's own user or the group {group}. {remedy}");
         HttpResponse::error(StatusCode::FORBIDDEN, code, error)
+    }
+}
+
+/// Summarizes who has which level on this node, for `/status`.
+pub(super) fn describe(info: &NodeInfo) -> AccessInfo {
+    let http = &info.config.http;
+    let is_restricted = info.token.is_some() || info.has_empty_token;
+    let group = http.effective_admin_group(is_restricted);
+
+    let mut admins = Vec::new();
+    if group.is_some() || info.has_empty_token {
+        admins.extend(["root".to_owned(), "node_user".to_owned()]);
+        admins.extend(group.map(|group| format!("group:{group}")));
+    } else if !is_restricted {
+        admins.push("all".to_owned());
+    }
+
+    AccessInfo {
+        readers: http.effective_readers().entries(),
+        read_token: info.read_token.is_some(),
+        admins,
+        admin_token: info.token.is_some(),
     }
 }
 

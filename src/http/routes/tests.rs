@@ -142,7 +142,7 @@ fn status_schema() {
         cluster str, lease_length float, lease_mode =auto|=fixed, lease_reason str|null, leader_lost {{}}|null, config_version {{}}, network {{}}, partition {{}}, vote_store {{}}, gossip {{}},
         admits_others bool, shadow {{}}|null, problems [],
         summary {{}}|null, verdicts {{}},
-        lease_memory =short|=long, lease_memory_reason str,
+        lease_memory =short|=long, lease_memory_reason str, access {{}},
         work_queue_size int, active_jobs int, selfplay_jobs int, training_jobs int, local_selfplay_jobs int, swim_raft {{}}, gossip_metrics {{}}"
     );
     let voter = format!(

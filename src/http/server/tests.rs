@@ -79,7 +79,6 @@ fn start(limits: Limits) -> TestServer {
         locks: Arc::default(),
         random: || Ok(7),
         shares_localhost: Arc::default(),
-        has_empty_token: false,
     };
     let (feed, events) = feed();
     let listener = net::TcpListener::bind("127.0.0.1:0").unwrap();

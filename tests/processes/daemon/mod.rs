@@ -33,6 +33,7 @@ mod operations_guide;
 mod problems;
 mod restarts;
 mod runbook;
+mod security_review;
 mod strangers;
 mod supervisor;
 mod transfer;

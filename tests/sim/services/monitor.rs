@@ -178,6 +178,7 @@ pub(crate) fn idle_node_info(
         supervisor_pid: None,
         warnings: Vec::new(),
         token: None,
+        has_empty_token: false,
         read_token: None,
         shadow: None,
     }

@@ -1,5 +1,6 @@
 //! The end-to-end tests of the daemon that wait for more than ten seconds.
 
+mod admin_tokens;
 mod hooks;
 mod leader_work;
 mod lock_api;

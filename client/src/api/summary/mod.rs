@@ -90,6 +90,12 @@ pub struct LocalFaults {
     /// Why the vote store cannot be written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store_error: Option<String>,
+    /// Whether the node has a gossip key, but also accepts plaintext.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub accepts_plaintext: bool,
+    /// The other voters that refuse this voter's admin token.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub token_refused_by: Vec<String>,
     /// The recent stalls that have cost the node its leadership or a virtual IP.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stalls: Vec<StallReport>,

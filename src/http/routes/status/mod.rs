@@ -15,6 +15,7 @@ use ringrift_proto::node::status::Health;
 
 use super::{locks, summary};
 use crate::diagnosis;
+use crate::http::access;
 use crate::http::context::{RequestContext, name, names, seconds};
 use crate::http::response::HttpResponse;
 use crate::state::verdicts::verdicts;
@@ -115,6 +116,7 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
         lease_memory: lease_memory.as_str().to_owned(),
         lease_memory_reason: lease_memory_reason.to_owned(),
         http: info.config.http.access_keys(),
+        access: Some(access::describe(info)),
         old: OldStatusFields::default(),
     };
     response.verdicts = verdicts(context, &response);
