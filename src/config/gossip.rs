@@ -18,7 +18,7 @@ group! {
         key_file: Option<PathBuf> = key_file();
         /// How a node with keys treats unencrypted gossip: `deny` rejects it, `accept` accepts it,
         /// and `send` also sends unencrypted. Used to [enable encryption on a running
-        /// cluster](../networks.md#encrypt-a-running-cluster).
+        /// cluster](../changes.md#turn-on-encryption).
         plaintext: PlaintextPolicy = choice(PlaintextPolicy::from_keyword, "use `send`, `accept` or `deny`"), "deny";
     }
 }

@@ -1,7 +1,7 @@
 //! Machines that run systemd, are installed with `setup` and require an admin token.
 
 use std::cell::Cell;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 use tempfile::TempDir;
@@ -273,6 +273,11 @@ impl Machine {
     pub fn install(&self, name: &str, script: &str) {
         self.system.write(name, &format!("#!/bin/sh\n{script}"));
         self.run(&format!("install -m 755 {name} /usr/local/bin"));
+    }
+
+    /// Returns the test's path to a file in the directory in which scripts start.
+    pub fn shared_path(&self, name: &str) -> PathBuf {
+        self.system.directory.path().join(name)
     }
 
     fn read(&self, name: &str) -> String {

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Stands in for `ssh [OPTIONS] HOST COMMAND...`: runs COMMAND as the user `admin` on a booted
 # machine. The file $MACHINES/HOST holds the PID of that machine's systemd.
-while getopts Cno:tv option; do
+while getopts aCno:Ttvx option; do
     [[ $option != n ]] || exec </dev/null
 done
 shift $((OPTIND - 1))

@@ -9,6 +9,7 @@ use super::SCRIPT_TIMEOUT;
 use super::machine::Machine;
 use crate::documents::{Markdown, file};
 use crate::harness::needs;
+use crate::target::Target;
 
 /// Creates the account that `ssh.sh` logs in to, which may use `sudo`.
 pub const CREATE_ADMIN: &str = "
@@ -17,7 +18,7 @@ echo 'admin ALL=(ALL) NOPASSWD: ALL' >>/etc/sudoers
 echo 127.0.0.1 localhost $(hostname) >/etc/hosts
 ";
 
-/// Runs each procedure as it is printed, except for the list of hosts.
+/// Runs each procedure as it is printed, except for the choice of hosts.
 pub struct Workstation {
     home: TempDir,
     hosts: Vec<&'static str>,
@@ -29,6 +30,7 @@ impl Workstation {
         needs(&["jq", "nsenter", "setpriv", "sudo", "unshare"]);
         let home = tempfile::tempdir().unwrap();
         symlink(file("tests/support/systemd/ssh.sh"), home.path().join("ssh")).unwrap();
+        symlink(Target::current().binary, home.path().join("ringrift-p2p")).unwrap();
 
         let mut workstation = Self { home, hosts: Vec::new() };
         for machine in machines {
@@ -43,23 +45,28 @@ impl Workstation {
         fs::write(self.home.path().join(machine.name), machine.init_pid().to_string()).unwrap();
     }
 
-    /// Applies a configuration with a rolling restart.
+    /// Rolls out a configuration, as the manual says.
     #[track_caller]
-    pub fn change_setting(&self, config: &str) {
-        self.change_setting_on(config, &self.hosts.join(" "), "").unwrap();
+    pub fn change_setting(&self, config: &str) -> String {
+        self.try_change_setting(config, "").unwrap()
     }
 
-    /// Like [`Self::change_setting`], for these space-separated hosts.
-    pub fn change_setting_on(
-        &self,
-        config: &str,
-        voters: &str,
-        workers: &str,
-    ) -> Result<String, String> {
+    /// Like [`Self::change_setting`], with further options.
+    pub fn try_change_setting(&self, config: &str, options: &str) -> Result<String, String> {
         fs::write(self.home.path().join("distributed_hosts.yaml"), config).unwrap();
-        let script = Markdown::read("docs/operations.md").section("Change a setting").block("sh");
-        let workers = format!("workers=\"{workers}\"");
-        self.run(&script.replace("a b c", voters).replace("workers=\"\"", &workers))
+        self.roll_out("rollout config", options)
+    }
+
+    /// Rotates the key of all its machines, as the manual says, and returns the new key file.
+    #[track_caller]
+    pub fn rotate_key(&self, options: &str) -> String {
+        self.roll_out("rollout key", &format!("{} {options}", self.hosts.join(" "))).unwrap();
+        fs::read_to_string(self.home.path().join("new.key")).unwrap()
+    }
+
+    fn roll_out(&self, command: &str, arguments: &str) -> Result<String, String> {
+        let script = Markdown::read("docs/changes.md").block_with("sh", command);
+        self.run(&format!("{} {arguments} --via {}", script.trim_end(), self.hosts[0]))
     }
 
     /// Runs a script, and returns its output.

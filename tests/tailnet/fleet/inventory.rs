@@ -17,10 +17,6 @@ fn guide_commands(text: &str) -> String {
     Markdown::read(PAGE).block_with("sh", text)
 }
 
-fn rotation_commands(text: &str) -> String {
-    Markdown::read("docs/networks.md").block_with("sh", text)
-}
-
 #[test]
 #[ignore = "takes four minutes: .ci/run fleet"]
 fn own_file_leads_to_a_monitored_fleet_whose_key_rotates() {
@@ -35,17 +31,16 @@ fn own_file_leads_to_a_monitored_fleet_whose_key_rotates() {
     add_workers(&site);
     monitor(&site);
 
-    rotate(&site, '1', |follower| follower.run(&rotation_commands("sudo sh")));
+    rotate(&site);
 
     set_admin_token(&site);
-    rotate(&site, '2', |follower| {
-        let script = rotation_commands("FOLLOWER").replace("FOLLOWER", follower.name);
-        site.workstation().run(&script).unwrap()
-    });
+    rotate(&site);
 
-    let config = site["a"].run(&format!("cat {CONFIG}")) + "\nvoters_replace_after: 20m\n";
-    let output = site.workstation().change_setting_on(&config, VOTERS, "lost w1").unwrap_err();
-    assert!(output.ends_with("not updated: lost\n"), "{output}");
+    let config = site["a"].run(&format!("cat {CONFIG}"))
+        + "
+voters_replace_after: 20m
+";
+    site.workstation().change_setting(&config);
     site["w1"].run(&format!("grep 20m {CONFIG}"));
 }
 
@@ -113,24 +108,19 @@ fn set_admin_token(site: &Site) {
     }
 }
 
-/// Copies a key of `digit`s to every node, and calls `switch` with a follower.
-fn rotate(site: &Site, digit: char, switch: impl Fn(&Host) -> String) {
+/// Rotates the key, which must neither cause an election nor restart the coordinator.
+fn rotate(site: &Site) {
     let leader = site.wait_leader();
-    let follower = site.voters().find(|voter| voter.name != leader.name).unwrap();
     let before = (leader.status()["term"].clone(), start_count(leader));
+    let old_keys = leader.status()["gossip"]["keys"].clone();
 
-    for node in site.nodes() {
-        node.write("/etc/ringrift/keys", &digit.to_string().repeat(64));
-    }
-    leader.wait_until("curl -s localhost:8770/status | grep key_file_changed");
-    let keys = leader.status()["gossip"]["keys_in_file"].clone();
-    let listing = rotation_commands("keys_in_file");
-    follower.wait_until(&format!("({listing}) | grep -cF '{keys}' | grep -x 7"));
+    site.workstation().rotate_key("");
 
-    let output = switch(follower);
+    let keys = leader.status()["gossip"]["keys"].clone();
+    assert_ne!(keys, old_keys);
     for node in site.nodes() {
-        assert_eq!(node.status()["gossip"]["keys"], keys, "{}: {output}", node.name);
+        assert_eq!(node.status()["gossip"]["keys"], keys, "{}", node.name);
         node.run("ringrift-p2p lock -w 30s test -- true");
     }
-    assert_eq!((leader.status()["term"].clone(), start_count(leader)), before, "{output}");
+    assert_eq!((leader.status()["term"].clone(), start_count(leader)), before);
 }

@@ -5,6 +5,7 @@ use super::guide::{CONFIG, PAGE, blocks, install_firewall};
 use super::site::{Host, Role, Site};
 use support::documents::Markdown;
 use support::systemd::coordinator::{self, SETUP_ARGUMENTS, running_version};
+use support::systemd::workstation::Workstation;
 use support::wait_for;
 
 const KEYS: &str = "/etc/ringrift/keys";
@@ -30,7 +31,7 @@ fn old_key_keeps_lost_voters_out_after_a_rescue() {
     }
 
     wait_recovered(&site);
-    rotate_key(&site);
+    site.workstation().rotate_key("");
     assert_kept_out(&site, lost);
 }
 
@@ -47,7 +48,7 @@ fn old_key_keeps_lost_voters_out_after_a_restore_with_a_survivor() {
     add_successors(&mut site, &["d"]);
 
     wait_recovered(&site);
-    rotate_key(&site);
+    site.workstation().rotate_key("");
     assert_kept_out(&site, lost);
 }
 
@@ -61,7 +62,7 @@ fn old_key_keeps_lost_voters_out_after_a_second_bootstrap() {
     add_successors(&mut site, &["d"]);
 
     wait_recovered(&site);
-    rotate_key(&site);
+    site.workstation().rotate_key("");
     assert_kept_out(&site, lost);
 }
 
@@ -112,9 +113,7 @@ fn add_successors(site: &mut Site, names: &[&'static str]) {
 
     list_hosts(&site["a"], site.voters());
     let config = site["a"].run(&format!("cat {CONFIG}")) + "\n";
-    let (voters, workers): (Vec<&str>, _) =
-        running.into_iter().partition(|name| site[name].role == Role::Voter);
-    site.workstation().change_setting_on(&config, &voters.join(" "), &workers.join(" ")).unwrap();
+    Workstation::new(running.into_iter().map(|name| &site[name].machine)).change_setting(&config);
     join(site, names);
 }
 
@@ -163,32 +162,6 @@ fn wait_recovered(site: &Site) {
         site.voters().map(|voter| format!("{}={}:8770", voter.name, voter.ip())).collect();
     let expected = serde_json::to_string(&voters).unwrap();
     wait_for(&expected, || site.nodes().all(|node| voter_set(node) == expected).then_some(()));
-}
-
-/// Follows "Rotate a key" in `docs/networks.md`.
-fn rotate_key(site: &Site) {
-    let page = Markdown::read("docs/networks.md");
-    let leader = site.wait_leader();
-    let follower = site.voters().find(|voter| voter.name != leader.name).unwrap();
-
-    let key = follower.run("ringrift-p2p keygen");
-    for node in site.nodes() {
-        node.write(KEYS, &key);
-    }
-    follower.wait_until("curl -s localhost:8770/status | grep key_file_changed");
-    let key_ids = follower.status()["gossip"]["keys_in_file"].clone();
-    let listing = page.block_with("sh", "keys_in_file");
-    let count = site.nodes().count();
-    follower.wait_until(&format!("({listing}) | grep -cF '{key_ids}' | grep -x {count}"));
-
-    // The rotation may continue only if the voters have no other problem.
-    for voter in site.voters() {
-        voter.wait_until(
-            r#"ringrift-p2p status
-               curl -s localhost:8770/status | jq -en 'input | [.problems[].code] - ["stalls"] == ["key_file_changed"]'"#,
-        );
-    }
-    follower.run(&page.block_with("sh", "sudo sh"));
 }
 
 /// Returns the name and the address of each voter in the voter set of `host`.

@@ -96,21 +96,26 @@ fn type_runbook(site: &Site) {
     wait_leader(site, term);
 }
 
-/// Follows "Encrypt a running cluster" in `docs/networks.md`.
+/// Follows "Turn on encryption" in `docs/changes.md`.
 fn encrypt(site: &Site, file: &str) {
-    let members = || site.nodes().filter(|node| node.name != "invited");
-    let key = site["listed"].run("ringrift-p2p keygen");
-    for node in members() {
-        node.run("install -m 600 -o ringrift-p2p /dev/null /etc/ringrift/keys");
-        node.write("/etc/ringrift/keys", &key);
-    }
+    let members = site.nodes().filter(|node| node.name != "invited");
+    let workstation = Workstation::new(members.map(|node| &node.machine));
+    workstation.rotate_key("");
 
-    let workstation = Workstation::new(members().map(|node| &node.machine));
-    workstation.change_setting(&format!("{file}{KEY}\ngossip.plaintext: send\n"));
-    for node in members() {
-        node.run(&format!("sed -i s/send$/accept/ {CONFIG}; ringrift-p2p reload-keys"));
-    }
-    workstation.change_setting(&format!("{file}{KEY}\n"));
+    workstation.change_setting(&format!(
+        "{file}{KEY}
+gossip.plaintext: send
+"
+    ));
+    workstation.change_setting(&format!(
+        "{file}{KEY}
+gossip.plaintext: accept
+"
+    ));
+    workstation.change_setting(&format!(
+        "{file}{KEY}
+"
+    ));
 }
 
 /// Waits until the worker and the leader know each other, and the worker can acquire a lock.

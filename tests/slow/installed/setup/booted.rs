@@ -3,9 +3,9 @@
 use std::fs;
 use tempfile::TempDir;
 
-use super::super::documented_commands;
 use super::{CONFIG, PROGRAM, require_tools};
 use support::bridge::bridged_hosts;
+use support::documents::Markdown;
 use support::releases::previous_binary;
 use support::systemd::machine::Machine;
 
@@ -59,10 +59,11 @@ fn hardened_machine_is_repaired_and_purged() {
 
     // The documented procedure refuses the file with the unreachable hook, and applies it once the
     // hook is corrected.
-    let procedure =
-        documented_commands("docs/operations.md", "Change a setting").replace("a b c", "a");
-    a.install("ssh", r#"case $1 in -n) shift;; -o) shift 2; esac; shift; exec sh -c "$*""#);
-    let procedure = format!("umask 027; cd /root\n{procedure}");
+    let procedure = Markdown::read("docs/changes.md").block_with("sh", "check --config");
+    let procedure = format!(
+        "umask 027; cd /root
+{procedure}"
+    );
     a.assert_fails(&procedure, "ProtectHome");
     a.run(&format!("! grep /root/hook {CONFIG}"));
     a.run("sed -i 's,/root/hook,/bin/true,' /root/distributed_hosts.yaml");

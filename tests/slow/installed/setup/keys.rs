@@ -36,7 +36,7 @@ fn admission_follows_a_rotation_to_a_new_key_file() {
     b.wait_leader("a");
 }
 
-/// Follows "Encrypt a running cluster" in `docs/networks.md`.
+/// Follows "Turn on encryption" in `docs/changes.md`.
 #[test]
 fn cluster_that_was_encrypted_while_running_admits_machines() {
     require_tools();

@@ -137,14 +137,10 @@ impl Site {
         edited
     }
 
-    /// Applies the first machine's configuration on all, with the manual's rolling restart.
+    /// Applies the first machine's configuration on all, with `rollout`.
     pub fn apply_file(&self) {
         let config = self.machines[0].run(&format!("cat {CONFIG}")) + "\n";
-        let names: Vec<&str> = self.machines.iter().map(|machine| machine.name).collect();
-        let (voters, workers) = names.split_at(VOTERS);
-        Workstation::new(&self.machines)
-            .change_setting_on(&config, &voters.join(" "), &workers.join(" "))
-            .unwrap();
+        Workstation::new(&self.machines).change_setting(&config);
     }
 
     pub fn wait_for_all_voters(&self) {

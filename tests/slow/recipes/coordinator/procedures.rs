@@ -1,4 +1,4 @@
-//! Changing a setting, rolling back a deployment, maintenance, and replacing a machine.
+//! Rolling back a deployment, maintenance, and replacing a machine.
 
 use super::disaster::{Kind, address, install_command};
 use super::{CONFIG, Site};
@@ -7,7 +7,6 @@ use support::systemd::coordinator::{
     save_count, start_count,
 };
 use support::systemd::machine::Machine;
-use support::systemd::workstation::Workstation;
 use support::wait_for;
 
 const HEALTH_CHECK: &str =
@@ -44,24 +43,6 @@ fn total(site: &Site, count: fn(&Machine) -> u32) -> u32 {
 fn deploy(site: &Site, version: &str) {
     for machine in &site.machines {
         coordinator::deploy(machine, version);
-    }
-}
-
-#[test(part = "systemd")]
-fn changing_a_setting_moves_the_coordinator_once() {
-    let site = start_cluster(3, "");
-    assert_eq!(site.wait_leader(), 0, "the leader should be first in the list of hosts");
-    let starts = total(&site, start_count);
-
-    let config = site.machines[0].run(&format!("cat {CONFIG}"));
-    Workstation::new(&site.machines)
-        .change_setting(&format!("{config}\nvoters_replace_after: 20m\n"));
-
-    wait_serving(&site);
-    assert_eq!(total(&site, start_count), starts + 1);
-    for machine in &site.machines {
-        machine.run(&format!("grep 'voters_replace_after: 20m' {CONFIG}"));
-        assert!(!machine.run("ringrift-p2p status").contains("has changed"));
     }
 }
 

@@ -8,8 +8,8 @@ use super::disaster::{
     Kind, VOTERS, address, assert_warns_of_lost_voters, documented, install_command,
 };
 use super::{CONFIG, SETUP, Site};
-use support::documents::Markdown;
 use support::systemd::coordinator::SETUP_ARGUMENTS;
+use support::systemd::workstation::Workstation;
 
 const KEYS: &str = "/etc/ringrift/keys";
 
@@ -74,9 +74,8 @@ fn expel_the_worker(site: &mut Site) {
     follower.wait_until("ringrift-p2p members | grep -E '^d .*(dead|over TCP)'");
     follower.run("ringrift-p2p voters remove d");
 
-    let key = follower.run("ringrift-p2p keygen | tail -n 1");
-    site.run_everywhere(&format!("echo {key} >{KEYS}"));
-    follower.run(&Markdown::read("docs/networks.md").block_with("sh", "sudo sh"));
+    let key_file = Workstation::new(&site.machines).rotate_key("--without d");
+    let key = key_file.lines().last().unwrap();
 
     // The first removal has not dropped the worker if it was reachable.
     follower.wait_until(
