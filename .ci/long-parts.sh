@@ -72,7 +72,7 @@ part_arm64() {
 part_recipes() {
   need system_packages docker_engine python_venv
   run_tests cargo test --test slow recipes:: -- --ignored \
-    --skip '[systemd]' --skip '[docker]' --skip redis_reboots \
+    --skip '[systemd]' --skip '[docker]' --skip '[rollout-times]' --skip redis_reboots \
     --skip failed_commands --skip recipes::ray::
 
   # These boot machines again and again. That load comes too late for the harness to hold other tests back.
@@ -138,6 +138,12 @@ part_interruptions() {
 part_mesh() {
   need system_packages
   run_tests cargo test --release --test slow netns::mesh -- --ignored --nocapture --test-threads 1
+}
+
+# Times `rollout` on five voters, and with forty workers.
+part_rollout_times() {
+  need system_packages
+  run_tests cargo test --release --test slow -- --ignored '[rollout-times]' --nocapture
 }
 
 # Real Tailscale in network namespaces.

@@ -6,8 +6,16 @@
 use proc_macro::{TokenStream, TokenTree};
 
 /// The parts of `.ci/run` that select tests by this attribute. Nothing would run any other.
-const PARTS: [&str; 7] =
-    ["arm64", "docker", "hung-programs", "next-version", "real-time", "recipes", "systemd"];
+const PARTS: [&str; 8] = [
+    "arm64",
+    "docker",
+    "hung-programs",
+    "next-version",
+    "real-time",
+    "recipes",
+    "rollout-times",
+    "systemd",
+];
 
 /// Registers a test function. `#[ignore = ".."]` works as it does with the built-in attribute.
 ///

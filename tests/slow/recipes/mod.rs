@@ -21,4 +21,5 @@ mod redis_machines;
 mod redis_offsets;
 mod redis_reboots;
 mod redis_voters;
+mod rollout;
 mod site;

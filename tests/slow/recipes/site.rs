@@ -13,7 +13,8 @@ use support::wait_for;
 pub(super) const CONFIG: &str = "/etc/ringrift/distributed_hosts.yaml";
 pub(super) const SETUP: &str = "/tmp/dist/ringrift-p2p setup";
 
-/// Up to four machines. In a cluster, `a` to `c` are the voters, and `d` is a standby.
+/// The machines `a` to `e`, followed by `w1` and so on. In a cluster, `a` to `c` are the voters, and
+/// the others are standbys.
 pub(super) struct Site {
     pub(super) machines: Vec<Machine>,
     pub(super) nets: Vec<Net>,
@@ -30,7 +31,11 @@ impl Site {
 
         let (bridge, nets) = bridged_hosts(count);
         let mut machines = Vec::new();
-        for (name, net) in ["a", "b", "c", "d"].into_iter().zip(&nets) {
+        for (index, net) in nets.iter().enumerate() {
+            let name = match ["a", "b", "c", "d", "e"].get(index) {
+                Some(name) => name,
+                None => &*format!("w{}", index - 4).leak(),
+            };
             let machine = Machine::boot_with_disk(name, net, binary.path());
             machine.run(CREATE_ADMIN);
             machines.push(machine);
