@@ -351,7 +351,7 @@ fn check_on_machines(
     if new.config.gossip.key_file.is_some() && !plan::keys_agree(&rings) {
         obstacles.push(
             "the machines' gossip keys differ from each other or from those in use, so nodes would be \
-             cut off. Run `ringrift-p2p rollout key` first."
+             cut off. Run `ringrift-p2p rollout key FILE` first."
                 .to_owned(),
         );
     }
