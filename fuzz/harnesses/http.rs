@@ -74,6 +74,7 @@ fn start() -> Handle {
         history: Default::default(),
         tailscale: ArcSwap::default(),
         unreadable: Default::default(),
+        strangers: Default::default(),
         forward_limit: Default::default(),
         token: None,
         has_empty_token: false,
