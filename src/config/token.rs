@@ -9,8 +9,8 @@
 use core::fmt;
 use ringrift_client::token::{self, Sources};
 pub use ringrift_client::token::{TokenError, VARIABLE};
-use std::os::unix::fs::FileTypeExt as _;
-use std::path::Path;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
 use subtle::{Choice, ConstantTimeEq as _};
 
 use super::Env;
@@ -110,13 +110,36 @@ fn find_even_if_blank(env: &Env) -> Result<Option<Token>, TokenError> {
     Ok(sources.find()?.map(Token))
 }
 
+/// Returns the file in which [`find`] looks for the token, unless the environment has the token itself.
+fn file(env: &Env) -> Option<PathBuf> {
+    match (&env.token, &env.token_file) {
+        (Some(_), _) => None,
+        (None, Some(file)) => Some(file.clone()),
+        (None, None) => Some(env.home.as_ref()?.join(".ringrift/cluster_auth_token")),
+    }
+}
+
+/// Returns a warning if every user can read the token file. Access for a group is taken to be
+/// deliberate.
+pub(crate) fn exposed_file_warning(env: &Env) -> Option<String> {
+    let path = file(env)?.canonicalize().ok()?;
+    let others_may = |path: &Path, bit| path.metadata().is_ok_and(|meta| meta.mode() & bit != 0);
+    let is_reachable = path.ancestors().skip(1).all(|directory| others_may(directory, 0o001));
+    if !path.is_file() || !is_reachable || !others_may(&path, 0o004) {
+        return None;
+    }
+
+    // A bare `chmod` would lock the node out of a file that root owns.
+    Some(format!(
+        "every user of this machine can read the admin token in {0}: make the node's user its owner, \
+         run `sudo chmod 600 {0}`, and consider changing the token",
+        path.display()
+    ))
+}
+
 /// Reports a named pipe in the place of the token file, on which [`find`] would block.
 pub(crate) fn fifo_error(env: &Env) -> Option<String> {
-    let path = match (&env.token, &env.token_file) {
-        (Some(_), _) => return None,
-        (None, Some(file)) => file.clone(),
-        (None, None) => env.home.as_ref()?.join(".ringrift/cluster_auth_token"),
-    };
+    let path = file(env)?;
 
     // A shell's `<(...)` has a writer, and no real path.
     let is_fifo = path.canonicalize().ok()?.metadata().ok()?.file_type().is_fifo();

@@ -14,6 +14,7 @@ use std::thread;
 
 use super::{ALL, three_voters};
 use support::cluster::{Cluster, Timing, on_loopback};
+use support::daemon::lock_command::Machine;
 use support::harness::{needs_root, skip_for_lack_of};
 use support::journal::Journal;
 use support::net::Net;
@@ -249,5 +250,19 @@ fn token_is_withheld_from_the_listener_of_another_user() {
         assert!(output.contains("RINGRIFT_NODE_USER=4242"), "{command_line}: {output}");
         let (output, received) = run_trusting("4242");
         assert!(received.contains(TOKEN), "{command_line}: {output}");
+    }
+}
+
+#[test]
+fn check_warns_about_a_token_file_that_everyone_can_read() {
+    let machine = Machine::without_node();
+    for (directory_mode, mode, is_exposed) in
+        [(755, 644, true), (755, 640, false), (700, 644, false)]
+    {
+        let (status, out, log) = machine.run(&format!(
+            "mount -t tmpfs -o mode={directory_mode} none /run && echo {TOKEN} >/run/token && \
+             chmod {mode} /run/token && RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=/run/token $P check"
+        ));
+        assert_eq!((status, out.contains("/run/token")), (0, is_exposed), "{mode}: {out}{log}");
     }
 }
