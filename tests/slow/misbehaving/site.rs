@@ -164,7 +164,9 @@ impl Site {
 
     fn start_job(&mut self, node: usize, command: &str) {
         let url = self.cluster.url(node);
-        let once = format!("exec $P once work --url {url} --force --grace 100ms -- {command}");
+        let once = format!(
+            "exec $P once work --url {url} --force --grace 100ms --linger 200ms -- {command}"
+        );
         self.start_client(self.script(node, &once));
     }
 

@@ -25,7 +25,7 @@ fn start_work(machine: &Machine) {
     machine.install("nightly", PROGRAM);
     machine.run("ringrift-p2p lock train --install -- nightly");
     machine.run("ringrift-p2p lock web --health true --install -- nightly");
-    machine.run(&recipe("systemd timer", "sh").replace(" once ", " once --within 1h "));
+    machine.run(&recipe("systemd timer", "sh").replace(" once ", " once --within 1h --linger 0 "));
     machine.run("systemctl start --no-block nightly.service");
 }
 
