@@ -145,10 +145,8 @@ const ALL_ENDINGS: [Ending; 4] = [Ending::Stop, Ending::Shutdown, Ending::Move, 
 /// Returns the page and the words of the manual that explain why the program does not save.
 const fn documented_limit(runner: Runner, ending: Ending) -> Option<(&'static str, &'static str)> {
     match (runner, ending) {
-        (Runner::PlainUnit, _) | (_, Ending::Stop | Ending::Shutdown | Ending::Move) => None,
-        (Runner::LeaderWork, Ending::Crash) => {
-            Some(("docs/hooks.md", "whatever it leaves behind is killed at once"))
-        }
+        (Runner::PlainUnit | Runner::LeaderWork, _)
+        | (_, Ending::Stop | Ending::Shutdown | Ending::Move) => None,
         (_, Ending::Crash) => {
             Some(("docs/reference/locks-and-jobs.md", "SIGTERM after 2 s, and SIGKILL 2 s later"))
         }
