@@ -88,13 +88,13 @@ impl CommonArgs {
 pub fn run(args: &RolloutArgs) -> Result<(), Failure> {
     match &args.change {
         Change::Config { file, force, allow_outage, common } => {
-            let new_file = NewFile::parse(file, read(file)?)?;
+            let new_file = NewFile::parse(file, read(file)?, is_private(file)?)?;
             let overrides = Overrides { force: *force, allow_outage: *allow_outage };
             rollout::config::run(&Ssh::start(), &common.options(), &new_file, overrides)
         }
         Change::Key { file, nodes, common } => {
             let new_key = NewKey::parse(file, &read(file)?)?;
-            check_private(file)?;
+            check_key_mode(file)?;
             rollout::key::run(&Ssh::start(), &common.options(), &new_key, nodes)
         }
     }
@@ -106,8 +106,14 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
         .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))
 }
 
+/// Returns whether a regular file is hidden from other users.
+fn is_private(path: &Path) -> Result<bool, Failure> {
+    let metadata = fs::metadata(path)?;
+    Ok(metadata.is_file() && metadata.mode() & 0o004 == 0)
+}
+
 /// Fails if other users could have read the new key.
-fn check_private(path: &Path) -> Result<(), Failure> {
+fn check_key_mode(path: &Path) -> Result<(), Failure> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() || metadata.mode() & 0o077 == 0 {
         return Ok(());

@@ -64,6 +64,8 @@ pub enum Request<'a> {
     KeyFileOption(u32),
     /// Returns the contents of a file, or nothing if it does not exist.
     Read(&'a str),
+    /// Returns the path of a file if every user may read it, and otherwise nothing.
+    WorldReadable(&'a str),
     /// Replaces a file atomically.
     Write {
         path: &'a str,

@@ -167,6 +167,7 @@ fn command_line(request: Request<'_>) -> Vec<String> {
         Request::Restart => words(&["restart"]),
         Request::KeyFileOption(pid) => words(&["key_file_option", &pid.to_string()]),
         Request::Read(path) => words(&["read_file", path]),
+        Request::WorldReadable(path) => words(&["find", "-L", path, "-perm", "-004"]),
         Request::Write { path, contents, access } => {
             let (function, argument) = match access {
                 Access::Like(model) => ("access_like", model.to_owned()),

@@ -127,6 +127,7 @@ pub(super) fn check(
     }
     refuse_if_any(&obstacles)?;
 
+    obstacles.extend(check_privacy(&targets, new));
     obstacles.extend(check_on_machines(&targets, &versions, new, overrides));
     if !overrides.allow_outage
         && let Err(error) =
@@ -311,6 +312,31 @@ fn check_installed_files(
         "{} already has the new file, and no machine has the one that its node is running with. The \
          change can therefore be neither checked nor undone. To apply it anyway, add `--force`.",
         edited.node
+    ))
+}
+
+/// Reports the machines on which a private file would become readable by every user. A rollout keeps the
+/// mode of the installed file, because a stricter one could lock out the node or other programs.
+fn check_privacy(targets: &[Target], new: &NewFile) -> Option<String> {
+    if !new.is_private {
+        return None;
+    }
+
+    let exposed = in_parallel(targets, |Target { machine, installation, .. }| {
+        let is_exposed = installation.file != new.bytes
+            && !machine
+                .text(Request::WorldReadable(&installation.path))
+                .is_ok_and(|path| path.is_empty());
+        is_exposed.then_some(machine.node)
+    });
+    let exposed: Vec<NodeId> = exposed.into_iter().flatten().collect();
+    if exposed.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the new file is private, but every user on {} could read it. If it has no secrets, make it \
+         readable with `chmod o+r`. Otherwise give the installed file the node's group and mode 640 there.",
+        format_list(&exposed)
     ))
 }
 

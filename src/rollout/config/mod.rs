@@ -29,6 +29,8 @@ pub struct NewFile {
     bytes: Vec<u8>,
     config: Config,
     warnings: Vec<String>,
+    /// Whether other users cannot read it, so that it may contain passwords.
+    is_private: bool,
 }
 
 impl NewFile {
@@ -36,10 +38,10 @@ impl NewFile {
     ///
     /// # Errors
     /// Exit status 64 if they are not a valid configuration.
-    pub fn parse(path: &Path, bytes: Vec<u8>) -> Result<Self, Failure> {
+    pub fn parse(path: &Path, bytes: Vec<u8>, is_private: bool) -> Result<Self, Failure> {
         let loaded = config::parse_file(path, &bytes)?;
         let warnings = loaded.warnings.iter().map(ToString::to_string).collect();
-        Ok(Self { bytes, config: loaded.config, warnings })
+        Ok(Self { bytes, config: loaded.config, warnings, is_private })
     }
 }
 

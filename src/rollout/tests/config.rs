@@ -30,7 +30,7 @@ fn roll_out_with(
     options: &Options,
     overrides: Overrides,
 ) -> Result<(), Failure> {
-    let file = NewFile::parse(Path::new("new.yaml"), file.into())?;
+    let file = NewFile::parse(Path::new("new.yaml"), file.into(), false)?;
     model.run(|| config::run(model, options, &file, overrides))
 }
 

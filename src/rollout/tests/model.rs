@@ -383,7 +383,7 @@ impl State {
     fn read(&self, name: &str, request: Request<'_>) -> Option<Result<Vec<u8>, Error>> {
         let host = &self.hosts[name];
         Some(match request {
-            Request::Lock | Request::CheckWritable(_) => Ok(Vec::new()),
+            Request::Lock | Request::CheckWritable(_) | Request::WorldReadable(_) => Ok(Vec::new()),
             Request::Service => Ok(match (&host.process, host.has_failed) {
                 (Some(_), _) => b"MainPID=7\nActiveState=active".to_vec(),
                 (None, true) => b"MainPID=0\nActiveState=failed".to_vec(),

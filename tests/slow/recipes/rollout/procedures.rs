@@ -17,7 +17,7 @@ fn setting_and_key_reach_every_machine() {
     start_coordinator(&site, HEALTH_CHECK);
     let [a, _, c] = &site.machines[..] else { unreachable!() };
     a.paste("printf 'Host c\\n  ProxyJump b\\n' >>.ssh/config");
-    c.run(&format!("chgrp users {CONFIG}; chmod 664 {CONFIG}; rm ~admin/agents"));
+    c.run(&format!("chgrp coordinator {CONFIG}; chmod 640 {CONFIG}; rm ~admin/agents"));
     let starts = total_starts(&site);
 
     edit_copy(a, "s/8000/8080/");
@@ -28,11 +28,16 @@ fn setting_and_key_reach_every_machine() {
     ));
 
     edit_copy(a, NEW_SETTING);
+    a.paste("chmod 600 distributed_hosts.yaml");
+    let (status, output) = attempt(&site, &documented("rollout config", ""));
+    assert!(status == 75 && output.contains("every user on a and b could read it"), "{output}");
+
+    a.paste("chmod o+r distributed_hosts.yaml");
     a.paste(&format!("ssh-agent {}", documented("rollout config", "")));
     assert_eq!(total_starts(&site), starts + 1);
     site.run_everywhere(&format!("grep 20m {CONFIG}; ! grep 20m {CONFIG}.previous"));
     site.run_everywhere("! ls -A /etc/ringrift | grep rollout");
-    assert_eq!(c.run(&format!("stat -c '%G %a' {CONFIG}; cat ~admin/agents")), "users 664");
+    assert_eq!(c.run(&format!("stat -c '%G %a' {CONFIG}; cat ~admin/agents")), "coordinator 640");
 
     let term = status_field(a, ".term");
     let output = a.paste(&documented("rollout key", "a b c"));
