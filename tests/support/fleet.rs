@@ -223,7 +223,9 @@ impl Fleet {
         let Some(status) = self.get(index, "/status") else { return };
         let problems = status["problems"].as_array().cloned().unwrap_or_default();
         let fixes = problems.iter().filter_map(|problem| problem["fix"].as_str());
-        let commands = fixes.filter_map(|fix| fix.split('`').nth(1)?.strip_prefix("ringrift-p2p "));
+        let commands = fixes.filter_map(|fix| {
+            fix.split('`').nth(1)?.trim_start_matches("sudo ").strip_prefix("ringrift-p2p ")
+        });
         for command in commands.filter(|command| command.starts_with("voters add ")) {
             self.command(index, &command.split(' ').collect::<Vec<_>>());
         }

@@ -130,7 +130,7 @@ fn rescue_recovers_from_quorum_loss() {
     let unresponsive = "b,c,e,v,w,x,y,z";
     let (_, printed) = cluster.command(0, &[]);
     assert!(
-        printed.contains(&format!("`ringrift-p2p voters rescue --lost {unresponsive}`")),
+        printed.contains(&format!("ringrift-p2p voters rescue --lost {unresponsive}`")),
         "{printed}"
     );
     cluster.command_ok(0, &["rescue", "--lost", unresponsive, "--yes-these-are-off", unresponsive]);
@@ -159,7 +159,7 @@ fn one_word_confirms_the_lost_workers_but_not_a_standby() {
     wait_for("the rescue command", || {
         let voters = cluster.get(0, "/voters")?.1;
         let is_complete = voters["lost_workers"] == serde_json::json!(HOSTS[4..]);
-        let command = "`ringrift-p2p voters rescue --lost b,c,d --lost-workers`";
+        let command = "ringrift-p2p voters rescue --lost b,c,d --lost-workers`";
         (is_complete && voters["rescue"] == command).then_some(())
     });
 

@@ -144,7 +144,10 @@ fn every_node_reports_the_faults_of_services_until_they_are_repaired() {
     fixture.wait_printed(OBSERVER, &format!("locks move dns {c}"), "eth0 has no carrier");
 
     let fix = web_down["fix"].as_str().expect("the problem has a fix");
-    let resume = fix.split('`').find_map(|part| part.strip_prefix("ringrift-p2p ")).expect(fix);
+    let resume = fix
+        .split('`')
+        .find_map(|part| part.trim_start_matches("sudo ").strip_prefix("ringrift-p2p "))
+        .expect(fix);
     fixture.run_until_accepted(OBSERVER, resume);
     fixture.wait_printed(OBSERVER, "status", &format!("web 10.77.0.100 {b} passing none"));
     web[0].report(PASSING);

@@ -110,7 +110,9 @@ impl Fixture {
     #[track_caller]
     pub fn apply_fix(&self, node: usize, problem: &Value, prefix: &str, suffix: &str) {
         let fix = problem["fix"].as_str().expect("the problem has a fix");
-        let mut commands = fix.split('`').filter_map(|part| part.strip_prefix("ringrift-p2p "));
+        let mut commands = fix
+            .split('`')
+            .filter_map(|part| part.trim_start_matches("sudo ").strip_prefix("ringrift-p2p "));
         let command = commands.find(|command| command.starts_with(prefix)).expect(fix);
         let (code, printed) = self.run(node, &(command.replace("COMMAND", "true") + suffix));
         assert_eq!(code, Some(0), "{command}: {printed}");

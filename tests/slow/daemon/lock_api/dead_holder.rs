@@ -54,7 +54,7 @@ fn dead_holder_is_reported_and_its_lock_can_be_broken() {
     wait_for("the notice", || unwrapped(&mover.log()).contains(&report).then_some(()));
     for command in [&["locks"][..], &["locks", "end-quarantine"]] {
         let text = unwrapped(&cli(&cluster, other, command));
-        for part in [&report, "expires in 59 min", "`ringrift-p2p locks break db`"] {
+        for part in [&report, "expires in 59 min", "ringrift-p2p locks break db`"] {
             assert!(text.contains(part), "{text}");
         }
     }
@@ -110,7 +110,7 @@ fn ending_a_quarantine_lists_the_locks_of_lost_machines() {
     });
     cluster.wait_agreed(&[4]);
     let text = cli(&cluster, 4, &["locks", "end-quarantine"]);
-    assert!(text.contains("`ringrift-p2p locks break lost`") && !text.contains("kept"), "{text}");
+    assert!(text.contains("ringrift-p2p locks break lost`") && !text.contains("kept"), "{text}");
     let break_lock = ["locks", "break", "lost", "--yes-these-are-off", NAMES[0]];
     wait_for("the break", || {
         cluster.cli(4, &break_lock).output().ok()?.status.success().then_some(())

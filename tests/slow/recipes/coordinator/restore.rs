@@ -54,7 +54,7 @@ fn restore_without_survivors(site: &mut Site, kind: Kind) {
     site.machines.pop().unwrap().power_off();
     if kind == Kind::Setup {
         let output = lose_voters_and_restore(site, 69);
-        assert!(output.contains("`ringrift-p2p voters init` on a"), "{output}");
+        assert!(output.contains("ringrift-p2p voters init` on a"), "{output}");
         assert_warns_of_lost_voters(&site.machines[0].run(&documented("voters init")));
     } else {
         lose_voters_and_restore(site, 0);
