@@ -136,8 +136,9 @@ fn missing_proxy_or_key_is_reported() {
     assert!(status.contains("--proxy") && status.contains("a gossip key"), "{status}");
 
     let cluster = Cluster::unconfigured(&[Kernel, Userspace]);
-    let token = cluster[0].run("ringrift-p2p setup | grep -o -- '--join .*'");
-    let (succeeded, output) = cluster[1].try_run(&format!("ringrift-p2p setup {token}"));
+    let instructions = cluster[0].run("ringrift-p2p setup");
+    let token = support::systemd::machine::join_token(&instructions);
+    let (succeeded, output) = cluster[1].try_run(&format!("ringrift-p2p setup --join {token}"));
     assert!(
         !succeeded && output.contains("--proxy") && !output.contains("port is open"),
         "{output}"

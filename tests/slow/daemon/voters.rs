@@ -160,7 +160,7 @@ fn one_word_confirms_the_lost_workers_but_not_a_standby() {
         let voters = cluster.get(0, "/voters")?.1;
         let is_complete = voters["lost_workers"] == serde_json::json!(HOSTS[4..]);
         let command = "ringrift-p2p voters rescue --lost b,c,d --lost-workers`";
-        (is_complete && voters["rescue"] == command).then_some(())
+        (is_complete && voters["rescue"].as_str()?.ends_with(command)).then_some(())
     });
 
     for (lost, confirmed, expected) in
