@@ -255,7 +255,9 @@ pub(super) fn needs_restart(old: &Config, new: &Config, role: Role) -> bool {
 /// Returns whether the installed files are all the same, except for the effects of an unfinished
 /// rollout: some machines may have the new file, or one that has replaced the others'.
 pub(super) fn files_agree(installations: &[&Installation], new: &NewFile) -> bool {
-    let outdated: Vec<_> = installations.iter().filter(|other| other.file != new.bytes).collect();
+    // A machine that has just been installed may have a pasted copy of the new file.
+    let is_new = |file: &[u8]| file.trim_ascii_end() == new.bytes.trim_ascii_end();
+    let outdated: Vec<_> = installations.iter().filter(|other| !is_new(&other.file)).collect();
     let is_common_origin = |file: &Vec<u8>| {
         outdated.iter().all(|other| other.file == *file || other.previous.as_ref() == Some(file))
     };
