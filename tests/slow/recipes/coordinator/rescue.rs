@@ -7,7 +7,7 @@ use std::time::Instant;
 use super::disaster::{
     Kind, VOTERS, address, assert_warns_of_lost_voters, documented, install_command,
 };
-use super::{CONFIG, SETUP, Site};
+use super::{CONFIG, Site};
 use support::systemd::coordinator::SETUP_ARGUMENTS;
 use support::systemd::workstation::Workstation;
 
@@ -38,9 +38,10 @@ fn replace_the_lost_voters(site: &mut Site, kind: Kind) {
 
     if kind == Kind::Setup {
         let invitation = c.run("ringrift-p2p invite");
-        let (_, options) = invitation.split_once("ringrift-p2p setup").expect(&invitation);
+        let join =
+            invitation.lines().find(|line| line.contains("setup --join")).expect(&invitation);
         for successor in successors {
-            successor.run(&format!("{SETUP} {}", options.lines().next().unwrap()));
+            successor.run(&format!("cd /tmp/dist; {join}"));
         }
     } else {
         let config = c.run(&format!("cat {CONFIG}")).replace("[a, b, c]", "[c, e, f]");
