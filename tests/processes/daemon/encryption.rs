@@ -101,8 +101,13 @@ fn enabling_encryption_keeps_leader() {
             wait_for("the new plaintext policy", || {
                 (key_count_and_policy(&cluster, node).1 == new).then_some(())
             });
-            let problems = cluster.status(node).0["problems"].to_string();
-            assert_eq!(problems.contains("can forge messages"), new != "deny", "{problems}");
+        }
+        for node in ALL {
+            // A node also reports the other voters, as the leader's summary describes them.
+            wait_for("the report of plaintext", || {
+                let problems = cluster.status(node).0["problems"].to_string();
+                (problems.contains("can forge messages") == (new != "deny")).then_some(())
+            });
         }
         assert_eq!(cluster.wait_agreed(&ALL), initial_leadership);
     }
