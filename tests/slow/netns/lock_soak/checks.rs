@@ -7,7 +7,7 @@
 //! 2. A holder is not told to stop during a disruption that its TTL covers. With the default TTL,
 //!    that includes the loss of any other machine of a settled cluster, however long it lasts.
 //! 3. A client that the test has left alone exits with a documented status.
-//! 4. A `once` reports success only after its occasion has finished. The soak also waits for every
+//! 4. A `once` reports a result only after its occasion has finished. The soak also waits for every
 //!    `once` to exit, so an occasion with a surviving waiter finishes at least once.
 //! 5. A finished occasion starts again only if its runner was lost or partitioned before it could
 //!    report.
@@ -75,7 +75,7 @@ fn has_expected_exit(client: &Client) -> bool {
     let mentions = |text| stderr.contains(text);
     match code {
         Some(0 | 3) if client.finished.is_some() => true,
-        Some(0) => client.occasion.is_some() && client.start.is_none(),
+        Some(0 | 3) => client.occasion.is_some() && client.start.is_none(),
         Some(75) if client.no_retry && mentions("--no-retry") => true,
         Some(75) => {
             client.has_lost_lock() || mentions("is moving") || mentions("expired immediately")
@@ -93,8 +93,8 @@ fn check_occasion(history: &History, clients: &[&Client], violations: &mut Vec<S
         |at: f64| clients.iter().any(|client| client.finished.is_some_and(|end| end <= at));
     let skipped = clients.iter().filter(|client| client.start.is_none());
     let mut exits = skipped.filter_map(|client| client.exit.as_ref());
-    if exits.any(|exit| exit.code == Some(0) && !has_finished_by(exit.at)) {
-        report("a waiter reported success for an occasion that had not finished");
+    if exits.any(|exit| matches!(exit.code, Some(0 | 3)) && !has_finished_by(exit.at)) {
+        report("a waiter reported a result for an occasion that had not finished");
     }
     if clients[0].no_retry && clients.iter().filter(|client| client.start.is_some()).count() > 1 {
         report("an occasion started twice despite --no-retry");
