@@ -191,7 +191,7 @@ impl Opener {
 
         match accepted {
             Ok(Ok(Some((channel, from)))) => {
-                self.admit(channel, from, peer.ip(), &unverified).await
+                self.admit(channel, from, peer.ip(), &unverified).await;
             }
             Ok(Ok(None)) => {}
             Ok(Err(error)) => debug!(%peer, %error, "stream rejected"),
