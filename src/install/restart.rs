@@ -229,11 +229,15 @@ struct PreflightErrors {
 /// Runs the checks whose results depend on the credentials of the current thread.
 fn run_preflight(config: &Config, me: NodeId, env: &Env) -> PreflightErrors {
     let mut startup = preflight::startup_errors(config, Some(me), env);
-    if let Some(path) = &config.path
-        && path.starts_with("/etc")
-        && let Err(error) = fs::File::open(path)
-    {
-        startup.push(format!("the service cannot read {}: {error}", path.display()));
+    if let Some(path) = &config.path {
+        if path.starts_with("/etc") {
+            if let Err(error) = fs::File::open(path) {
+                startup.push(format!("the service cannot read {}: {error}", path.display()));
+            }
+        } else if let Err(error) = MemberOptions::load(Some(path)) {
+            // A replacement may be in a private directory. `startup_labels` reads the right file.
+            startup.retain(|text| *text != error.to_string());
+        }
     }
 
     if let Some(dir) = config::data_dir(None, config.data_dir.as_deref(), me, env) {
