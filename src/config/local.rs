@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::error::ConfigErrors;
@@ -91,8 +92,7 @@ pub(super) fn load_beside<T: DeserializeOwned>(
             Ok(parsed) => return Ok(Some(parsed)),
             Err(error) => error.to_string(),
         },
-        // `check` also looks as the service's user, who cannot enter the directory of an operator's copy.
-        Err(_) if fs::symlink_metadata(&path).is_err() => return Ok(None),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => error.to_string(),
     };
 
