@@ -651,18 +651,23 @@ tests:
       - expr: 'ALERTS{alertname="RingriftProblem",alertstate="firing"}'
         eval_time: 16m
         exp_samples: [{labels: 'ALERTS{alertname="RingriftProblem",alertstate="firing",job="ringrift",problem="disk_full",severity="warning"}', value: 1}]
-  - name: RingriftInsecure fires once for the cluster, and only if the state lasts
+  - name: RingriftInsecure fires once for the cluster
     interval: 15s
     input_series:
       - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="insecure"}', values: '1x80'}
       - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="insecure"}', values: '1x80'}
     promql_expr_test:
       - expr: 'ALERTS{alertname=~"RingriftInsecure|RingriftProblem",alertstate="firing"}'
-        eval_time: 10m
-        exp_samples: []
-      - expr: 'ALERTS{alertname=~"RingriftInsecure|RingriftProblem",alertstate="firing"}'
         eval_time: 16m
         exp_samples: [{labels: 'ALERTS{alertname="RingriftInsecure",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+  - name: RingriftInsecure is quiet while encryption is being turned on
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="insecure"}', values: '1x40 0x40'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftInsecure",alertstate="firing"}'
+        eval_time: 10m
+        exp_samples: []
   - name: RingriftProblem is quiet about an operator's decisions
     interval: 15s
     input_series:
