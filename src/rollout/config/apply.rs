@@ -109,8 +109,12 @@ impl<'a> Rollout<'a> {
 
         self.cluster.environment.print(&format!("\n{halt}\nPutting the previous file back."));
         match self.undo() {
-            Ok(()) => Err(Failure::unavailable(format!(
-                "{halt}\nThe previous file is back on every machine, and in effect."
+            Ok(None) => Err(Failure::unavailable(format!(
+                "{halt}\nThe previous file is back, and in effect."
+            ))),
+            Ok(Some(fault)) => Err(Failure::unavailable(format!(
+                "{halt}\nThe previous file is back, but that has not helped: {fault}. See \
+                 `ringrift-p2p status`."
             ))),
             Err(Halt::Interrupted(reason) | Halt::Harmful(reason)) => {
                 self.resume_all();
@@ -153,8 +157,9 @@ impl<'a> Rollout<'a> {
         Ok(summary)
     }
 
-    /// Puts the previous file back on every machine that has a marker.
-    fn undo(&self) -> Result<(), Halt> {
+    /// Puts the previous file back on every machine that has a marker. Returns what is still wrong
+    /// with the work, if anything.
+    fn undo(&self) -> Result<Option<String>, Halt> {
         let mut steps = Vec::new();
         for target in &self.plan.targets {
             let Some(marker) = self.markers.get(target) else { continue };
@@ -167,14 +172,20 @@ impl<'a> Rollout<'a> {
         }
 
         self.take_steps(steps.clone())?;
-        self.wait_for_work(false)?;
+        // The markers go even if the work does not recover, or every later run would expect it to.
+        let fault = match self.observer.wait_for_work(false) {
+            Ok(()) => None,
+            Err(Error::Failed(fault)) => Some(fault),
+            Err(Error::Disconnected(reason)) => return Err(Halt::Interrupted(reason)),
+        };
 
         // The installed file may have been the only copy of the operator's edits.
         for step in steps.iter().filter(|step| step.target.installation.file == self.new.bytes) {
             let path = previous_path(&step.target.installation.path);
             step.target.write(&path, &self.new.bytes).map_err(|error| step.interrupted(error))?;
         }
-        self.remove_markers()
+        self.remove_markers()?;
+        Ok(fault)
     }
 
     /// Updates the followers one at a time, then the other machines, and the leader last.
@@ -319,9 +330,10 @@ impl<'a> Rollout<'a> {
         let running_hash = installation.status().map(|status| status.config_version.hash.clone());
         let mut marker = installation.marker.clone().unwrap_or_else(|| Marker {
             running_hash: running_hash.unwrap_or_default(),
-            health: self.plan.health.clone(),
             ..Marker::default()
         });
+        marker.new_hash.clone_from(&self.new.config.hash);
+        marker.health.clone_from(&self.plan.health);
         marker.needs_restart = step.action == Action::Restart;
         self.markers.save(step.target, marker)
     }

@@ -137,8 +137,9 @@ pub(super) fn check(
     }
     refuse_if_any(&obstacles)?;
 
-    // An interrupted rollout may already have broken the work.
-    let health = match installations.iter().find_map(|installation| installation.marker.as_ref()) {
+    // An interrupted rollout of this file may already have broken the work.
+    let mut markers = installations.iter().filter_map(|installation| installation.marker.as_ref());
+    let health = match markers.find(|marker| marker.new_hash == new.config.hash) {
         Some(marker) => marker.health.clone(),
         None => observe_health(cluster).map_err(|error| {
             Failure::refused(format!("{}: {error}", cluster.entry.node)).nothing_changed()

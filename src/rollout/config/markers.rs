@@ -16,6 +16,8 @@ use crate::rollout::machine::{Error, Request};
 pub(super) struct Marker {
     /// The hash of the file that the node was running with.
     pub(super) running_hash: String,
+    /// The hash of the file that is being rolled out.
+    pub(super) new_hash: String,
     pub(super) needs_restart: bool,
     /// Whether the rollout, rather than an operator, has drained the node.
     pub(super) has_drained: bool,

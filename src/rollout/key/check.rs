@@ -52,6 +52,7 @@ pub(super) fn check(
     new_key: &NewKey,
     named: &[NodeId],
 ) -> Result<Rotation, Failure> {
+    check_quorum(cluster)?;
     let inventory = read_inventory(cluster)?;
     let nodes =
         if named.is_empty() { confirm_targets(cluster, &inventory)? } else { named.to_vec() };
@@ -121,6 +122,28 @@ pub(super) fn check(
 
     refuse_if_any(&obstacles)?;
     Ok(Rotation { targets, entries, skipped })
+}
+
+/// Fails if the voters that are left out are needed for a quorum. They would be cut off, and might even
+/// keep a leader among themselves.
+fn check_quorum(cluster: &Cluster<'_>) -> Result<(), Failure> {
+    let Cluster { status, members, .. } = cluster;
+    let has_leader = status.leader_id.is_some();
+    let mut remaining = 0;
+    for member in members.iter().filter(|member| member.role == Role::Voter) {
+        remaining += usize::from(member.is_alive || !has_leader);
+    }
+
+    let leaves_out_voter =
+        cluster.options.without.iter().any(|node| status.voters.contains_key(node.as_str()));
+    if !leaves_out_voter || status.gossip.keys.is_empty() || remaining >= status.voter_quorum_size {
+        return Ok(());
+    }
+    refuse_if_any(&[
+        "the voters that would get the key are no quorum. First replace those that you \
+                     have left out, with `ringrift-p2p voters replace OLD NEW`."
+            .to_owned(),
+    ])
 }
 
 /// Reads the SSH destinations in the entry node's configuration file.

@@ -132,6 +132,25 @@ fn harmful_file_is_undone_after_any_fault() {
 }
 
 #[test]
+fn service_that_has_gone_since_an_interruption_blocks_no_rollout_for_ever() {
+    for (next_file, failures) in [(with(SETTING), 1), (with(HEALTH), 0)] {
+        let reference = busy_cluster();
+        roll_out(&reference, &with(SETTING)).unwrap();
+        let third_change = reference.state().changes[2];
+
+        let model = busy_cluster();
+        model.state().fault = Some((third_change, Fault::Interrupts));
+        assert_fails(roll_out(&model, &with(SETTING)), Exit::Unavailable, "unfinished");
+        model.state().service.clear();
+
+        for _ in 0..failures {
+            assert_fails(roll_out(&model, &next_file), Exit::Unavailable, "has not helped");
+        }
+        roll_out(&model, &next_file).unwrap();
+    }
+}
+
+#[test]
 fn node_that_does_not_start_gets_its_file_back() {
     let model = busy_cluster();
     let result = roll_out(&model, &with(&format!("{SETTING}\n{CRASHES}")));

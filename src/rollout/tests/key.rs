@@ -132,6 +132,14 @@ fn unreachable_voter_must_be_left_out_explicitly() {
 }
 
 #[test]
+fn voters_that_get_the_key_must_be_a_quorum() {
+    let model = Model::new(ENCRYPTED);
+    assert_fails(rotate(&model, "a", &without(&["b", "c"])), Exit::Refused, "no quorum");
+    model.edit("b", |host| host.process = None);
+    assert_fails(rotate(&model, "a b", &without(&["c"])), Exit::Refused, "no quorum");
+}
+
+#[test]
 fn key_files_that_were_replaced_by_hand_are_repaired_while_one_has_the_old_key() {
     let model = Model::new(ENCRYPTED);
     for name in ["a", "b", "c"] {

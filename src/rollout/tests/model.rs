@@ -284,6 +284,7 @@ impl State {
             work: Some(WorkInfo { command: Some("app".to_owned()), ..WorkInfo::default() }),
             gossip: process.gossip.clone(),
             summary: leader.map(|leader| self.summary(leader)),
+            voter_quorum_size: self.voters().count() / 2 + 1,
             pid: 7,
             ..StatusResponse::default()
         };
