@@ -1,7 +1,7 @@
 //! Follows `docs/fleet.md` with the user's own file and rented workers, and rotates that fleet's key.
 
 use super::guide::{CONFIG, PAGE, blocks, install_firewall};
-use super::site::{Host, Role, Site};
+use super::site::{Role, Site};
 use support::documents::Markdown;
 use support::systemd::coordinator::{self, start_count};
 use support::tailnet::login_command;

@@ -8,8 +8,6 @@ use support::systemd::coordinator::{self, SETUP_ARGUMENTS, running_version};
 use support::systemd::workstation::Workstation;
 use support::wait_for;
 
-const KEYS: &str = "/etc/ringrift/keys";
-
 const FIRST_VOTERS: &str = r#"["a=100.64.0.1:8770","b=100.64.0.2:8770","c=100.64.0.3:8770"]"#;
 
 #[test]
