@@ -174,9 +174,6 @@ impl<'a> Driver<'a> {
     }
 
     async fn on_exit(&mut self, status: u8, inbox: &mut Inbox) {
-        if self.supervision.has_outlived_hangup(now(), status) {
-            inbox.forget_hangup();
-        }
         self.handle(Event::Exited(status));
 
         let mut is_due_to_shutdown = false;

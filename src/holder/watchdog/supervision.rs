@@ -223,8 +223,6 @@ pub(super) struct Supervision {
     grant_at_suspend: Option<Grant>,
     /// The termination signals that the command has had from the watchdog.
     forwarded: SigSet,
-    /// When `lock` last received SIGHUP.
-    hangup_received_at: Option<Duration>,
     /// When `lock` received SIGTERM. Other signals do not always mean that the command should stop:
     /// many servers reload on SIGHUP.
     sigterm_received_at: Option<Duration>,
@@ -248,7 +246,6 @@ impl Supervision {
             failure: None,
             grant_at_suspend: None,
             forwarded: SigSet::empty(),
-            hangup_received_at: None,
             sigterm_received_at: None,
             is_unit_terminated: false,
             stop_requested_at: None,
@@ -322,13 +319,6 @@ impl Supervision {
         self.stage == Stage::Waiting
     }
 
-    /// Returns whether an exit with `status` shows that the command has carried on after a SIGHUP. An
-    /// earlier success may only mean that it has saved its state, and a shell runs a trap that exits
-    /// only once its current command has ended.
-    pub(super) fn has_outlived_hangup(&self, now: Duration, status: u8) -> bool {
-        status == 0 && self.hangup_received_at.is_some_and(|at| now >= at + self.stop_grace)
-    }
-
     /// Returns when the processes get SIGKILL, unless an event changes that.
     pub(super) fn kill_at(&self) -> Duration {
         match self.stage {
@@ -380,10 +370,8 @@ impl Supervision {
         if is_termination {
             self.interrupt_wait(now, signal);
         }
-        match signal {
-            Signal::SIGTERM => self.on_sigterm(now, is_broadcast),
-            Signal::SIGHUP => self.hangup_received_at = Some(now),
-            _ => {}
+        if signal == Signal::SIGTERM {
+            self.on_sigterm(now, is_broadcast);
         }
 
         if self.exit.is_some() {
@@ -463,10 +451,6 @@ impl Supervision {
             None if self.has_expired(now) => Cause::Lost(self.failure(now)),
             None => Cause::Exited,
         };
-
-        if self.has_outlived_hangup(now, status) {
-            self.forwarded.remove(Signal::SIGHUP);
-        }
 
         match self.stage {
             // Leftover processes, such as a log compressor, get at least the grace period to finish.

@@ -223,15 +223,6 @@ fn failure_during_a_shutdown_is_not_a_finished_run() {
 }
 
 #[test]
-fn only_a_late_success_outlives_a_hangup() {
-    let mut supervision = start(true);
-    supervision.handle(ms(1_000), signal(Signal::SIGHUP, false));
-    assert!(supervision.has_outlived_hangup(ms(16_000), 0));
-    assert!(!supervision.has_outlived_hangup(ms(15_999), 0));
-    assert!(!supervision.has_outlived_hangup(ms(16_000), 1));
-}
-
-#[test]
 fn signal_reaches_the_command_once() {
     let steps: &[(_, _, &[_])] = &[
         (1, signal(Signal::SIGHUP, true), &[]),

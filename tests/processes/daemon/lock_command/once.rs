@@ -179,11 +179,11 @@ fn report_outlasts_a_restart_of_the_node() {
 }
 
 #[test]
-fn job_that_carries_on_after_a_hangup_is_finished() {
+fn only_a_job_that_ignores_a_hangup_is_finished() {
     let machine = Machine::new();
     for (name, trap, outcome) in [
         ("ignores", r#""""#, "finished"),
-        ("reloads", ":", "finished"),
+        ("saves-slowly", r#""sleep 1; exit 0""#, "interrupted"),
         ("saves", r#""exit 0""#, "interrupted"),
     ] {
         machine.remove(&["up"]);
