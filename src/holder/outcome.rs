@@ -87,7 +87,8 @@ pub(super) fn not_acquired(config: &Config, reason: &str, has_command: bool) -> 
 pub(super) fn held_by_caller(name: &str) -> Failure {
     Failure::usage(format!(
         "cannot acquire {name}: this is part of the command that holds it, so it would wait for \
-         itself. Remove the inner `lock` or `once`, or give it another name"
+         itself. Remove the inner `lock` or `once`, or give it another name. If the command does not \
+         wait for this process, unset RINGRIFT_TOKEN"
     ))
 }
 
@@ -139,6 +140,9 @@ pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, 
         }
     }
 
+    let status = run.and_then(|run| run.exit_status).unwrap_or(0);
+    // A unit that fails for another machine's run must say why, but cron should send only one mail.
+    let explains_failure = status != 0 && !is_stderr_mailed();
     if response.repeated {
         let within = format_duration(within);
         note(&format!(
@@ -146,12 +150,12 @@ pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, 
              this name, give each its own. If the job is due more often than every {within}, lower \
              --within. To run it again now, use --force{caveat}"
         ));
-    } else if io::stderr().is_terminal() {
+    } else if io::stderr().is_terminal() || explains_failure {
         note(&format!("{message}; use --force to run it again{caveat}"));
     }
 
     // Whatever follows `once` must be able to tell whether the job has succeeded.
-    Ok(Exit::Propagated(run.and_then(|run| run.exit_status).unwrap_or(0)))
+    Ok(Exit::Propagated(status))
 }
 
 pub(super) fn request_failure(config: &Config, error: RequestError) -> Failure {

@@ -24,7 +24,7 @@ pub(super) fn unfinished_work() -> Vec<Pid> {
 pub(super) fn describe_wait(lock: &str, limit: Duration) -> String {
     format!(
         "the command of {lock} has exited, but has left {} running; keeping the lock until that \
-         ends, for at most {} (--linger sets this limit)",
+         ends, for at most {} (--linger sets this limit). A signal now interrupts the run",
         tree::describe(&unfinished_work()),
         format_duration(limit)
     )
