@@ -35,8 +35,7 @@ impl Node {
     #[must_use]
     pub fn source_filter(&self) -> SourceFilter {
         let setup = self.setup();
-        // An address that is not known yet counts as private, as while Tailscale is starting.
-        if setup.has_key || !is_private(setup.address.ip()) || self.is_behind_nat() {
+        if setup.has_key || !self.has_private_address() || self.is_behind_nat() {
             return SourceFilter::default();
         }
 
@@ -44,6 +43,19 @@ impl Node {
         let ips = addresses.map(|address| address.ip()).chain(setup.listed_ips.iter().copied());
         let declared = ips.filter(|ip| !is_private(*ip)).map(|ip| ip.to_canonical()).collect();
         SourceFilter { declared: Some(declared) }
+    }
+
+    /// Returns whether this node advertises a private address, or is a voter at one. The two differ if
+    /// a provider's `/etc/hosts` maps the machine's own name to its public address.
+    fn has_private_address(&self) -> bool {
+        let setup = self.setup();
+        let voter = self.core().voters().get(setup.id);
+        let is_private_voter = voter.is_some_and(|voter| {
+            !is_stream_address(voter.address) && is_private(voter.address.ip())
+        });
+
+        // An address that is not known yet counts as private, as while Tailscale is starting.
+        is_private(setup.address.ip()) || is_private_voter
     }
 
     /// Returns whether this node has merely detected its private address, in a cluster whose other

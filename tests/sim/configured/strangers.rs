@@ -73,6 +73,20 @@ fn node_without_an_address_ignores_strangers() {
 }
 
 #[test]
+fn private_voter_whose_own_name_resolves_publicly_ignores_strangers() {
+    let hosts = "hosts: {v1: 10.0.0.1, v2: 10.0.0.2, v3: 10.0.0.3}";
+    let text = format!("voters: [v1, v2, v3]\n{TIMINGS}\n{hosts}");
+    let mut net = Net::new(config::parse(&text).unwrap().config, 1);
+    net.start("v1", addr("10.0.0.1:8770"), None);
+    net.start("v2", addr("10.0.0.2:8770"), None);
+    let v3 = net.start_advertising("v3", addr("10.0.0.3:8770"), addr("198.51.100.3:8770"), None);
+    net.wait_for_leader();
+    net.run(SECOND * 20);
+
+    assert!(net.node(v3).source_filter().ignores("203.0.113.9".parse().unwrap()));
+}
+
+#[test]
 fn workers_of_a_public_cluster_see_each_other_through_nat() {
     let (mut net, _) = cluster("198.51.100", "membership.open: true\n");
     let [one, two] =
