@@ -119,9 +119,12 @@ impl LostLine {
         let is_overridden = file
             .accepted()
             .any(|later| later.name == self.name && *later.lines.start() > self.number);
-        let is_provided = variables
-            .get(&self.name)
-            .is_some_and(|value| self.value.trim_matches(['"', '\'']) == value);
+        // A file that a shell also reads may have `export TOKEN=$TOKEN`.
+        let lost = self.value.trim_matches(['"', '\'']);
+        let is_own_value =
+            lost.strip_prefix('$').is_some_and(|name| name.trim_matches(['{', '}']) == self.name);
+        let is_provided =
+            variables.get(&self.name).is_some_and(|value| lost == value || is_own_value);
         TOKEN_VARIABLES.contains(&self.name.as_str())
             && !self.value.is_empty()
             && !is_overridden
@@ -284,6 +287,8 @@ mod tests {
         for text in [
             "export TOKEN=hunter2\nTOKEN=new",
             "TOKEN=hunter2\nexport TOKEN='hunter2'",
+            "TOKEN=hunter2\nexport TOKEN=$TOKEN",
+            "TOKEN=hunter2\nexport TOKEN=\"${TOKEN}\"",
             "export TOKEN=",
             "\u{feff}A=1",
             "export\tA = 1",
