@@ -260,8 +260,8 @@ impl Problems<'_> {
             senders.join(", and from ")
         );
         let fix = "If the machine is no longer yours, block it in the firewall. If it is, connect it \
-                   over your private network, list its address under `hosts` on every node, or give \
-                   all nodes a key";
+                   over your private network, give all nodes a key, or list its address under `hosts` \
+                   on every node, with `standby: false` unless it may become a voter";
         self.add(Kind::StrangerIgnored, text, fix.to_owned());
     }
 

@@ -248,7 +248,9 @@ pub fn read_advice() -> String {
         Some(_) => format!("correct {READ_VARIABLE}, which the node did not accept"),
         None => format!("set {READ_VARIABLE} to the node's read token"),
     };
-    format!("add this machine's address to `http.readers` on that node, or {token}")
+    format!(
+        "add this machine's address to `http.readers` (by default `[private]`) on that node, or {token}"
+    )
 }
 
 /// Parses a JSON response, removing control characters from all strings.

@@ -110,7 +110,8 @@ fn unknown_node(name: &str, config: Option<&Config>, status: Option<&StatusRespo
     names.dedup();
 
     let hint = match names.as_slice() {
-        [] => "no configuration file was found, and no node is running on this machine: use --url"
+        [] => "this user can read no configuration file, and no node is running on this machine: \
+               use --url, or sudo if the file is private"
             .to_owned(),
         names => format!("known nodes: {}", names.join(", ")),
     };

@@ -121,7 +121,8 @@ impl Endpoint {
             (StatusCode::OK, body) => Ok(body),
             (StatusCode::UNAUTHORIZED, _) => Err(format!(
                 "it does not allow this machine to read its API: pass the cluster's key with --key-file, add this \
-                 machine's address to `http.readers` there, or set {READ_VARIABLE} to its read token"
+                 machine's address to `http.readers` (by default `[private]`) there, or set {READ_VARIABLE} to its \
+                 read token"
             )),
             (code, _) => Err(format!("it responded with {code}")),
         }

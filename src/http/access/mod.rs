@@ -248,7 +248,7 @@ impl Caller {
         let subject = if self.is_proxied { "a request through a proxy" } else { &address };
         let error = format!(
             "{subject} is not allowed to read this node's API. Connect from a machine of the cluster, add {address} to \
-             `http.readers` in the node's configuration, or send the node's {READ_VARIABLE} as a bearer token"
+             `http.readers` (by default `[private]`) in the node's configuration, or send the node's {READ_VARIABLE} as a bearer token"
         );
         unauthorized(ErrorCode::ReadRestricted, error)
     }
@@ -266,7 +266,8 @@ impl Caller {
             None => (
                 ErrorCode::Unidentified,
                 "The node cannot identify users over TCP: use the `ringrift-p2p` command, which \
-                 connects through the Unix socket, or send the admin token"
+                 connects through the Unix socket, or send the admin token. `http.admin_group: all` \
+                 makes every local process an admin"
                     .to_owned(),
             ),
         };
