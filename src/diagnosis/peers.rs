@@ -84,8 +84,7 @@ impl Problems<'_> {
             status.node,
             sections.join(", ")
         );
-        let fix =
-            "Give every machine the same configuration file, and restart the nodes one at a time";
+        let fix = "Give every machine the same configuration file, with `ringrift-p2p rollout config FILE`";
         self.add(Kind::Configuration, text, fix.to_owned());
     }
 
