@@ -202,9 +202,9 @@ pub(super) fn in_parallel<T: Sync, R: Send + Sync>(
 pub(super) struct Skipped(BTreeMap<&'static str, Vec<NodeId>>);
 
 impl Skipped {
-    pub(super) fn new(options: &Options) -> Self {
+    pub(super) fn new(cluster: &Cluster<'_>) -> Self {
         let mut skipped = Self::default();
-        for &node in &options.without {
+        for &node in cluster.options.without.iter().filter(|node| cluster.knows(**node)) {
             skipped.add(node, "left out by --without");
         }
         skipped
@@ -212,6 +212,10 @@ impl Skipped {
 
     pub(super) fn add(&mut self, node: NodeId, reason: &'static str) {
         self.0.entry(reason).or_default().push(node);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub(super) fn print(&self, environment: &dyn Environment) {

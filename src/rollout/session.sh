@@ -24,7 +24,7 @@ lock() {
         if flock -n 9; then return; fi
         sleep 1
     done
-    fail "another rollout is running there"
+    fail "another rollout is running there. Wait until it has finished."
 }
 
 restart() {

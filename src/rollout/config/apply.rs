@@ -121,7 +121,8 @@ impl<'a> Rollout<'a> {
                 Err(Failure::unavailable(format!(
                     "{halt}\nPutting the previous file back has failed too: {reason}\n\
                      See `ringrift-p2p status`. To try again, roll out the previous file, which \
-                     each machine that has changed keeps with the suffix .previous."
+                     each machine that has changed keeps with the suffix .previous. If the node \
+                     there is down, add `--via HOST`."
                 )))
             }
         }
@@ -161,14 +162,26 @@ impl<'a> Rollout<'a> {
     /// with the work, if anything.
     fn undo(&self) -> Result<Option<String>, Halt> {
         let mut steps = Vec::new();
+        let mut disconnection = None;
         for target in &self.plan.targets {
             let Some(marker) = self.markers.get(target) else { continue };
-            let status = target
-                .machine
-                .patient_status(self.cluster.environment)
-                .map_err(|error| Halt::Interrupted(format!("{}: {error}", target.machine.node)))?;
-            let action = action_to_undo(target, &marker, status.ok());
-            steps.push(Step { target, action, file: &target.fallback, direction: Direction::Back });
+            match target.machine.patient_status(self.cluster.environment) {
+                Ok(status) => {
+                    let action = action_to_undo(target, &marker, status.ok());
+                    let file = &target.fallback;
+                    steps.push(Step { target, action, file, direction: Direction::Back });
+                }
+                Err(error) => disconnection = Some(format!("{}: {error}", target.machine.node)),
+            }
+        }
+
+        // The lost machine may lead, so nothing shows whether a running voter can be spared. A node
+        // that is down can only gain from its previous file.
+        if let Some(reason) = disconnection {
+            for step in steps.into_iter().filter(|step| self.is_down(step)) {
+                self.take_step(step)?;
+            }
+            return Err(Halt::Interrupted(reason));
         }
 
         self.take_steps(steps.clone())?;
@@ -221,9 +234,11 @@ impl<'a> Rollout<'a> {
 
     /// Returns whether the cluster has to do without a node until its step is taken.
     fn is_urgent(&self, step: &Step<'_>) -> bool {
-        let is_down =
-            || matches!(step.target.machine.patient_status(self.cluster.environment), Ok(Err(_)));
-        self.markers.has_drained(step.target) || (step.restarts_voter() && is_down())
+        self.markers.has_drained(step.target) || (step.restarts_voter() && self.is_down(step))
+    }
+
+    fn is_down(&self, step: &Step<'_>) -> bool {
+        matches!(step.target.machine.patient_status(self.cluster.environment), Ok(Err(_)))
     }
 
     /// Takes the steps at once, except on machines that hand a fragile lock to each other.
@@ -260,7 +275,8 @@ impl<'a> Rollout<'a> {
             // The new file may have cost the cluster its leader, until enough voters are restored.
             Direction::Back => self.observer.leader().is_ok(),
         };
-        if step.restarts_voter() && expects_leader && !self.overrides.allow_outage {
+        let must_be_spare = step.restarts_voter() && expects_leader && !self.overrides.allow_outage;
+        if must_be_spare {
             self.wait_until_spare(step).map_err(interrupted)?;
         }
 
@@ -269,19 +285,28 @@ impl<'a> Rollout<'a> {
             self.hand_over_leadership(step)?;
             self.hand_over_locks(step).map_err(interrupted)?;
         }
+        // A handover lasts as long as the work takes to start, and another voter may have failed since.
+        if must_be_spare {
+            self.wait_until_spare(step).map_err(interrupted)?;
+        }
         if step.action != Action::Finish {
             step.target.write(&installation.path, step.file).map_err(interrupted)?;
         }
 
+        let file = match step.direction {
+            Direction::Forward => "the file",
+            Direction::Back => "the previous file",
+        };
         match step.action {
             Action::Nothing | Action::Finish => {}
-            Action::Install => self.cluster.report(step.node(), "installed the file"),
+            Action::Install => self.cluster.report(step.node(), &format!("installed {file}")),
             Action::Reload => {
                 machine.run(Request::ReloadKeys).map_err(interrupted)?;
-                self.cluster.report(step.node(), "installed the file, and reloaded the keys");
+                self.cluster
+                    .report(step.node(), &format!("installed {file}, and reloaded the keys"));
             }
             Action::Restart => {
-                self.cluster.report(step.node(), "installed the file; restarting");
+                self.cluster.report(step.node(), &format!("installed {file}; restarting"));
                 machine
                     .run(Request::Restart)
                     .map_err(|error| harmful(&format!("{} does not start", step.node()), error))?;
@@ -295,7 +320,7 @@ impl<'a> Rollout<'a> {
             self.observer
                 .wait_for_node(step.target, expects_leader)
                 .map_err(|error| harmful(&format!("{} has not returned", step.node()), error))?;
-            self.cluster.report(step.node(), "is running with the file");
+            self.cluster.report(step.node(), &format!("is running with {file}"));
         }
         self.resume(step.target).map_err(interrupted)?;
 

@@ -13,7 +13,7 @@ use super::health::{Health, leader_work};
 use super::markers::{marker_path, previous_path};
 use super::plan::{self, Action, Encryption, Installation, NodeState, Versions};
 use super::{NewFile, Overrides};
-use crate::config::{SEARCH_PATHS, text};
+use crate::config::{Config, SEARCH_PATHS, text};
 use crate::exit::Failure;
 use crate::net::encryption::keyring::Keyring;
 use crate::rollout::cluster::{Cluster, Login, Member, Role, Skipped, in_parallel};
@@ -73,7 +73,7 @@ pub(super) fn check(
     new: &NewFile,
     overrides: Overrides,
 ) -> Result<Plan, Failure> {
-    let mut skipped = Skipped::new(cluster.options);
+    let mut skipped = Skipped::new(cluster);
     let mut members = Vec::new();
     for &member in &cluster.members {
         if member.is_alive || member.role == Role::Voter {
@@ -109,6 +109,13 @@ pub(super) fn check(
                 let reason = format!(
                     "it runs with --join, and would be cut off until you restart it, as in {GUIDE}."
                 );
+                obstacles.push(obstacle_on(node, reason));
+            }
+            Inspection::Joined(_)
+                if role != Role::Voter && would_expel(node, &installations, &versions, new) =>
+            {
+                let reason = "it runs with --join, and the new file would cut it off. List it under \
+                              `hosts`, or set `membership.open: true`.";
                 obstacles.push(obstacle_on(node, reason));
             }
             Inspection::Joined(_) => skipped.add(node, "runs with --join, and has no file"),
@@ -212,6 +219,19 @@ fn service_property(machine: &Machine, name: &str) -> Result<String, Error> {
     let properties = machine.text(Request::Service)?;
     let value = properties.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
     Ok(value.unwrap_or_default().to_owned())
+}
+
+/// Returns whether the new file no longer admits a non-voter as a member.
+fn would_expel(
+    node: NodeId,
+    installations: &[&Installation],
+    versions: &Versions<'_>,
+    new: &NewFile,
+) -> bool {
+    let admits = |config: &Config| config.membership.open || config.hosts.contains_key(&node);
+    let mut in_effect =
+        installations.iter().filter_map(|installation| versions.in_effect(installation));
+    in_effect.any(admits) && !admits(&new.config)
 }
 
 /// Returns whether a non-voter would behave the same with the new file as it does now.
@@ -400,7 +420,12 @@ fn check_machine(target: &Target, new: &NewFile) -> Result<Vec<String>, Error> {
     }
 
     machine.run(Request::CheckWritable(&installation.path))?;
-    machine.run(Request::CheckConfig { path: &installation.path, contents: &new.bytes })?;
+    match machine.run(Request::CheckConfig { path: &installation.path, contents: &new.bytes }) {
+        Err(Error::Failed(reason)) => {
+            return Err(Error::Failed(format!("{reason}\nCorrect the file, or that machine.")));
+        }
+        result => result?,
+    }
 
     let Some(key_file) = new.config.gossip.key_file.as_deref().and_then(Path::to_str) else {
         return Ok(Vec::new());

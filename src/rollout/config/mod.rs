@@ -65,9 +65,7 @@ pub fn run(
     file: &NewFile,
     overrides: Overrides,
 ) -> Result<(), Failure> {
-    for warning in &file.warnings {
-        environment.print(&format!("warning: {warning}"));
-    }
+    print_warnings(environment, file);
 
     let cluster = Cluster::survey(environment, options)?;
     // A typing error must not restart the machine that was to be left out.
@@ -84,9 +82,17 @@ pub fn run(
     } else {
         let summary = Rollout::new(&cluster, &plan, file, overrides).run()?;
         environment.print(&summary);
+        // A misspelt key has no effect, and its warning has scrolled away by now.
+        print_warnings(environment, file);
     }
     plan.skipped.print(environment);
     Ok(())
+}
+
+fn print_warnings(environment: &dyn Environment, file: &NewFile) {
+    for warning in &file.warnings {
+        environment.print(&format!("warning: {warning}"));
+    }
 }
 
 fn print_plan(environment: &dyn Environment, plan: &Plan) {

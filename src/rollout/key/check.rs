@@ -69,7 +69,7 @@ pub(super) fn check(
         }
     }
 
-    let mut skipped = Skipped::new(cluster.options);
+    let mut skipped = Skipped::new(cluster);
     let mut obstacles = Vec::new();
     let mut rings: Vec<Vec<String>> = targets.iter().map(|target| target.ring.clone()).collect();
     for member in &cluster.members {
@@ -141,7 +141,7 @@ fn check_quorum(cluster: &Cluster<'_>) -> Result<(), Failure> {
     }
     refuse_if_any(&[
         "the voters that would get the key are no quorum. First replace those that you \
-                     have left out, with `ringrift-p2p voters replace OLD NEW`."
+         have left out, with `ringrift-p2p voters replace OLD NEW`."
             .to_owned(),
     ])
 }

@@ -61,13 +61,18 @@ pub fn run(
     new_key: &NewKey,
     named: &[NodeId],
 ) -> Result<(), Failure> {
-    if let Some(node) = named.iter().find(|node| options.without.contains(node)) {
-        return Err(Failure::usage(format!("{node} is both named and left out by --without")));
+    let mut targets = BTreeSet::from_iter(named.iter().copied());
+    targets.retain(|node| !options.without.contains(node));
+    if targets.is_empty() && !named.is_empty() {
+        return Err(Failure::usage("--without leaves out every machine that you have named"));
     }
 
     let cluster = Cluster::survey(environment, options)?;
-    let named = Vec::from_iter(BTreeSet::from_iter(named.iter().copied()));
-    let rotation = check::check(&cluster, new_key, &named)?;
+    // This is no error, because the machine to expel may have been removed already.
+    for node in options.without.iter().filter(|node| !cluster.knows(**node)) {
+        environment.print(&format!("warning: --without: {node} is not a member. Is it misspelt?"));
+    }
+    let rotation = check::check(&cluster, new_key, &Vec::from_iter(targets))?;
 
     if options.dry_run {
         environment.print("The planned steps:");
@@ -233,6 +238,12 @@ impl Rollout<'_> {
                 "The only key of {nodes} is {id}. Earlier join tokens are revoked.\n\
                  Update your vaults, images and backups, because the old key no longer works."
             ));
+            if !skipped.is_empty() {
+                environment.print(
+                    "A skipped machine still accepts the old key. If it is yours, repeat this \
+                     command with its name once it is back.",
+                );
+            }
         }
         skipped.print(*environment);
     }

@@ -160,6 +160,40 @@ fn node_that_does_not_start_gets_its_file_back() {
 }
 
 #[test]
+fn lost_connection_does_not_keep_another_node_down() {
+    let model = Model::new(OLD);
+    model.state().only_starts_with = Some(("c", OLD));
+    model.state().disconnects_at_failed_start = Some("b");
+
+    assert_fails(roll_out(&model, &with(SETTING)), Exit::Unavailable, "failed too: b: broken pipe");
+    assert!(model.edit("c", |host| host.runs(OLD)));
+}
+
+#[test]
+fn former_leader_is_not_restarted_if_a_voter_fails_during_the_handover() {
+    let model = Model::new(OLD);
+    model.state().crashes_at_step_down = Some("c");
+
+    assert_fails(
+        roll_out(&model, &with(SETTING)),
+        Exit::Unavailable,
+        "a: the cluster cannot spare",
+    );
+    assert_eq!(restarts(&model), "bc");
+}
+
+#[test]
+fn file_must_keep_admitting_a_joined_worker() {
+    let open = with("membership.open: true");
+    let model = Model::new(&open);
+    model.add("w", Role::Worker, &open);
+    model.edit("w", |host| host.is_joined = true);
+
+    assert_fails(roll_out(&model, OLD), Exit::Refused, "w: it runs with --join, and the new file");
+    roll_out(&model, &with("hosts.w: 10.0.0.9")).unwrap();
+}
+
+#[test]
 fn only_the_nodes_that_need_it_restart() {
     let model = Model::new(OLD);
     model.add("s", Role::Standby, OLD);

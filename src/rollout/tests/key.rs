@@ -90,6 +90,20 @@ fn machine_that_was_left_out_is_updated_only_if_it_is_named() {
 }
 
 #[test]
+fn without_overrides_a_name_and_is_reported_truthfully() {
+    let model = with_worker();
+    model.state().expelled = vec!["w"];
+    assert_fails(rotate(&model, "w", &without(&["w"])), Exit::Usage, "every machine");
+    rotate(&model, "a b c w", &without(&["w", "ww"])).unwrap();
+
+    let state = model.state();
+    assert_keys(&state, "w", "a");
+    for text in ["ww is not a member", "still accepts the old key", "Skipped w: left out"] {
+        assert!(state.output.contains(text), "{}", state.output);
+    }
+}
+
+#[test]
 fn container_without_sshd_is_updated_by_hand_without_a_partition() {
     let model = with_worker();
     model.edit("w", |host| host.has_sshd = false);

@@ -91,6 +91,12 @@ pub struct State {
     /// The nodes that are allowed to be cut off.
     pub expelled: Vec<&'static str>,
     pub allows_outage: bool,
+    /// A node that crashes when the leader steps down.
+    pub crashes_at_step_down: Option<&'static str>,
+    /// A machine whose connection is lost when a node fails to start.
+    pub disconnects_at_failed_start: Option<&'static str>,
+    /// A node that does not start with any file but this one.
+    pub only_starts_with: Option<(&'static str, &'static str)>,
     pub answer: Option<bool>,
     pub now: Duration,
     idle_sleeps: u32,
@@ -420,6 +426,9 @@ impl State {
             Request::StepDown => {
                 assert_eq!(self.leader, Some(name));
                 self.elect(Some(successor.ok_or_else(|| failed("no successor is ready"))?));
+                if let Some(crashed) = self.crashes_at_step_down {
+                    self.hosts.get_mut(crashed).unwrap().process = None;
+                }
             }
             Request::Drain => host.drained_at = Some(now),
             Request::Resume if host.process.is_none() => {
@@ -432,7 +441,15 @@ impl State {
                 assert!(is_harmless, "{name} restarts with a lock that could have moved");
                 host.restarts += 1;
                 host.start(now + DELAY);
+                if let Some((node, file)) = self.only_starts_with
+                    && node == name
+                    && host.files[CONFIG] != file
+                {
+                    host.process = None;
+                    host.has_failed = true;
+                }
                 if host.has_failed {
+                    self.disconnected.extend(self.disconnects_at_failed_start);
                     return Err(failed("the service has failed"));
                 }
             }
