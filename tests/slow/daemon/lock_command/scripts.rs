@@ -52,6 +52,7 @@ const SCRIPTS: [(&str, &str); 15] = [
     ),
 ];
 
+/// Logins get another `HOME`, because the real `.bashrc` may print something.
 const START_SSHD: &str = r#"
 set -e
 mkdir -p /run/sshd
@@ -65,7 +66,8 @@ UserKnownHostsFile /dev/null
 LogLevel error
 END
 exec "$(command -v sshd)" -De -f /dev/null -h "$PWD/key" -o ListenAddress=127.0.0.1 -o PidFile=none \
-    -o AuthorizedKeysFile="$PWD/key.pub" -o StrictModes=no -o UsePAM=yes -o MaxStartups=100
+    -o AuthorizedKeysFile="$PWD/key.pub" -o StrictModes=no -o UsePAM=yes -o MaxStartups=100 \
+    -o SetEnv=HOME="$PWD"
 "#;
 
 fn start_sshd(machine: &Machine) -> Process {
