@@ -145,9 +145,6 @@ impl<'a> Rollout<'a> {
             let file = &self.new.bytes;
             steps.push(Step { target, action: target.action, file, direction: Direction::Forward });
         }
-        if steps.is_empty() {
-            return Ok("Every machine already has this file.".to_owned());
-        }
 
         self.cluster.environment.print("");
         self.take_steps(steps)?;

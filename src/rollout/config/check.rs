@@ -270,11 +270,13 @@ fn print_differences(
         }
     }
 
-    let new_text = text::decode(&new.bytes).unwrap_or_default();
+    // An editor that changes the line endings must not make every line differ.
+    let decode = |file: &[u8]| text::decode(file).unwrap_or_default().replace("\r\n", "\n");
+    let new_text = decode(&new.bytes);
     for (file, nodes) in nodes_by_file {
-        let old_text = text::decode(&file).unwrap_or_default();
+        let old_text = decode(&file);
         let old_name = format!("the file on {}", format_list(&nodes));
-        let difference = TextDiff::from_lines(&*old_text, &*new_text)
+        let difference = TextDiff::from_lines(&old_text, &new_text)
             .unified_diff()
             .context_radius(2)
             .header(&old_name, "the new file")

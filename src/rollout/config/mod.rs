@@ -77,7 +77,9 @@ pub fn run(
     let plan = check::check(&cluster, file, overrides)?;
     print_plan(environment, &plan);
 
-    if options.dry_run {
+    if plan.targets.iter().all(|target| target.action == Action::Nothing) {
+        environment.print("Every machine already has this file.");
+    } else if options.dry_run {
         environment.print("\nThe checks have passed. Nothing has changed, because of --dry-run.");
     } else {
         let summary = Rollout::new(&cluster, &plan, file, overrides).run()?;

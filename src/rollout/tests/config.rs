@@ -450,3 +450,22 @@ fn dry_run_changes_nothing() {
     let state = model.state();
     assert!(state.changes.is_empty() && state.output.contains("restart the node: a, b, c and w."));
 }
+
+#[test]
+fn dry_run_says_if_there_is_nothing_to_do() {
+    let model = busy_cluster();
+    let options = Options { dry_run: true, ..Options::default() };
+    roll_out_with(&model, OLD, &options, Overrides::default()).unwrap();
+    assert_eq!(model.state().output, "Every machine already has this file.\n");
+}
+
+#[test]
+fn difference_ignores_line_endings() {
+    let model = busy_cluster();
+    roll_out(&model, &with(SETTING).replace('\n', "\r\n")).unwrap();
+
+    let state = model.state();
+    let changed_lines: Vec<&str> =
+        state.output.lines().skip(2).filter(|line| line.starts_with(['+', '-'])).collect();
+    assert_eq!(changed_lines, [format!("+{SETTING}")]);
+}
