@@ -47,3 +47,14 @@ pub fn warning(config: &Config, me: NodeId) -> Option<String> {
         path(file).display()
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frozen_file_of_2_0_0_loads() {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/2.0.0");
+        assert_eq!(load(&directory.join("distributed_hosts.yaml")), 8771);
+    }
+}

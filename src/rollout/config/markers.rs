@@ -77,3 +77,18 @@ impl Markers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frozen_marker_of_2_0_0_round_trips() {
+        let config =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/2.0.0/distributed_hosts.yaml");
+        let json = std::fs::read_to_string(marker_path(config)).unwrap();
+        let marker: Marker = serde_json::from_str(&json).unwrap();
+        assert!(marker.has_drained);
+        assert_eq!(serde_json::to_string(&marker).unwrap(), json);
+    }
+}
