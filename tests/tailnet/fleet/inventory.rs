@@ -66,7 +66,7 @@ fn install_voters(site: &Site) {
 
 fn add_workers(site: &Site) {
     let token = site["a"].run("ringrift-p2p invite --quiet");
-    site["w1"].run(&guide_commands("TOKEN --non-voting").replace("TOKEN", &token));
+    site["w1"].run(&guide_commands("setup --join - --non-voting").replace("TOKEN", &token));
 
     // Only the entry point runs under systemd, in the place of the ordinary `tailscaled`.
     let container = &site["w2"];
