@@ -5,8 +5,9 @@ use super::guide::{CONFIG, PAGE, blocks, install_firewall};
 use super::site::{Host, Role, Site};
 use support::documents::Markdown;
 use support::systemd::coordinator::{self, SETUP_ARGUMENTS, running_version};
-use support::systemd::workstation::Workstation;
 use support::wait_for;
+
+const COPY: &str = "distributed_hosts.yaml";
 
 const FIRST_VOTERS: &str = r#"["a=100.64.0.1:8770","b=100.64.0.2:8770","c=100.64.0.3:8770"]"#;
 
@@ -28,7 +29,6 @@ fn old_key_keeps_lost_voters_out_after_a_rescue() {
         site["a"].run(&recovery_commands("voters remove").replace("NAME", name));
     }
 
-    wait_recovered(&site);
     site.workstation().rotate_key("");
     assert_kept_out(&site, lost);
 }
@@ -43,9 +43,9 @@ fn old_key_keeps_lost_voters_out_after_a_restore_with_a_survivor() {
     a.wait_until("ringrift-p2p status | grep 'voters rescue --lost c'");
     a.run("sudo ringrift-p2p voters rescue --lost c --yes-these-are-off c");
     site.wait_leader().run(&recovery_commands("end-quarantine"));
+    roll_out(&site, CONFIG);
     add_successors(&mut site, &["d"]);
 
-    wait_recovered(&site);
     site.workstation().rotate_key("");
     assert_kept_out(&site, lost);
 }
@@ -59,7 +59,6 @@ fn old_key_keeps_lost_voters_out_after_a_second_bootstrap() {
     site["a"].run(&(recovery_commands("voters init") + " --yes-these-are-off c"));
     add_successors(&mut site, &["d"]);
 
-    wait_recovered(&site);
     site.workstation().rotate_key("");
     assert_kept_out(&site, lost);
 }
@@ -68,8 +67,8 @@ fn recovery_commands(text: &str) -> String {
     Markdown::read("docs/recovery.md").block_with("sh", text).trim_end().to_owned()
 }
 
-/// Gives `nodes` their entries under `hosts` in the file of `host`, and keeps the other entries.
-fn list_hosts<'a>(host: &Host, nodes: impl IntoIterator<Item = &'a Host>) {
+/// Gives `nodes` their entries under `hosts` in a file on `host`, and keeps the other entries.
+fn list_hosts<'a>(host: &Host, path: &str, nodes: impl IntoIterator<Item = &'a Host>) {
     for node in nodes {
         let address = match node.role {
             Role::Voter => format!("[{}, {}]", node.ip(), node.public_ip()),
@@ -77,7 +76,7 @@ fn list_hosts<'a>(host: &Host, nodes: impl IntoIterator<Item = &'a Host>) {
         };
         let name = node.name;
         host.run(&format!(
-            "sed -i -e '/^  {name}:/d' -e '/^hosts:/a\\  {name}: {{address: {address}}}' {CONFIG}"
+            "sed -i -e '/^  {name}:/d' -e '/^hosts:/a\\  {name}: {{address: {address}}}' {path}"
         ));
     }
 }
@@ -106,13 +105,21 @@ fn join(site: &Site, names: &[&str]) {
 
 /// Adds new voters. The lost ones stay under `hosts`, so the cluster keeps contacting them.
 fn add_successors(site: &mut Site, names: &[&'static str]) {
-    let running: Vec<&str> = site.nodes().map(|node| node.name).collect();
     boot_voters(site, names);
-
-    list_hosts(&site["a"], site.voters());
-    let config = site["a"].run(&format!("cat {CONFIG}")) + "\n";
-    Workstation::new(running.into_iter().map(|name| &site[name].machine)).change_setting(&config);
     join(site, names);
+    wait_recovered(site);
+
+    // Until now, no voter could be spared for a restart.
+    let a = &site["a"];
+    a.run(&format!("cp {CONFIG} {COPY}"));
+    list_hosts(a, COPY, site.voters());
+    roll_out(site, COPY);
+}
+
+/// Rolls out the file that `a` has at `path`.
+fn roll_out(site: &Site, path: &str) {
+    let config = site["a"].run(&format!("cat {path}")) + "\n";
+    site.workstation().change_setting(&config);
 }
 
 /// Builds the guide's fleet with the voters `a` to `c`, and the worker `w1`.
@@ -121,7 +128,7 @@ fn build_fleet() -> Site {
     boot_voters(&mut site, &["a", "b", "c"]);
     let a = &site["a"];
     a.run(&format!("sudo ./ringrift-p2p setup --new-cluster {SETUP_ARGUMENTS}"));
-    list_hosts(a, site.voters());
+    list_hosts(a, CONFIG, site.voters());
     a.run(&Markdown::read(PAGE).block_with("sh", "ringrift-p2p check &&"));
     join(&site, &["b", "c"]);
 
@@ -147,7 +154,7 @@ fn lose_voters_and_restore(site: &mut Site) -> [Host; 2] {
     for (voter, backup) in site.voters().zip(backups) {
         voter.run(&format!("base64 -d >backup.tar <<END\n{backup}\nEND"));
         voter.run(&recovery_commands("tar -x"));
-        list_hosts(voter, site.nodes());
+        list_hosts(voter, CONFIG, site.nodes());
         let setup = recovery_commands("setup --node").replace("NAME", voter.name);
         voter.run(&format!("{setup} || [ $? = 69 ]"));
     }

@@ -47,7 +47,7 @@ fn file_with_only_host_names_is_installed_and_extended() {
     first.assert_fails("ringrift-p2p invite", "`hosts.NAME.address: HOST`");
     let file = format!("{FILE}hosts.listed.address: listed\n");
     Workstation::new(site.voters().map(|voter| &voter.machine)).change_setting(&file);
-    install(&site["listed"], &file);
+    install(&site["listed"], file.trim_end());
     wait_member(&site, "listed");
 
     first.assert_fails("ringrift-p2p invite", KEY);

@@ -218,10 +218,10 @@ pub fn replace_lost_leader(site: &mut Site, instruments: &mut Instruments) {
     instruments.observe(4);
     instruments.check_dashboard(site, Some(leader));
 
-    // The new machine is not a node yet, so the rolling restart must leave it out.
     let config = site["a"].run(&format!("cat {CONFIG}"));
     let hosts = "\nhosts:\n  f: {address: [100.64.0.8, 198.18.0.8]}\n";
-    site.workstation().change_setting(&config.replace("\nhosts:\n", hosts));
+    let config = config.replace("\nhosts:\n", hosts);
+    site.workstation().try_change_setting(&config, "--without c").unwrap();
 
     site.boot("f", Role::Voter, 40);
     let a = &site["a"];
