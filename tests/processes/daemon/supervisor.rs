@@ -214,7 +214,7 @@ fn program_inherits_ignored_user_signals_but_no_mask() {
     ] {
         let machine = Machine::without_node();
         let (_, status, _) = machine.run(&format!(
-            "env --default-signal {options} $P exec --node {} --restart never -- cat /proc/self/status",
+            "env {options} $P exec --node {} --restart never -- cat /proc/self/status",
             NAMES[0]
         ));
         assert_eq!(user_signals(&status, "SigIgn:"), ignored, "{options}");

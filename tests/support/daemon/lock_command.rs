@@ -51,8 +51,10 @@ impl Machine {
     /// Returns a command that runs a bash script in its own process group. In the script, `$P` is
     /// the path of the binary.
     pub fn script(&self, script: &str) -> Command {
-        let mut command = self.cluster.net(0).command("bash");
-        command.args(["-c", script]).current_dir(&self.dir).process_group(0);
+        // Under `nohup` or `&`, the tests inherit ignored signals, which a shell cannot trap.
+        let mut command = self.cluster.net(0).command("env");
+        command.args(["--default-signal", "bash", "-c", script]);
+        command.current_dir(&self.dir).process_group(0);
         command.env("P", Target::current().binary).env("HOME", &self.dir);
         command.env("RINGRIFT_CONFIG", self.cluster.config.path());
         command

@@ -74,12 +74,8 @@ fn signal_mask_and_dispositions_are_inherited() {
     let machine = Machine::new();
     // The C library reserves the signals from 32 on, so only the low 31 bits are compared.
     let print_masks = "TOOL grep -E '^Sig(Blk|Ign)' /proc/self/status | while read -r name bits; do echo $((0x$bits & 0x7fffffff)); done";
-    assert_eq!(
-        assert_same_output(&machine, &format!("env --default-signal {print_masks}")),
-        "0\n0\n"
-    );
-    let change_signals =
-        "env --default-signal --ignore-signal=HUP,INT,USR2,CHLD --block-signal=USR1,TERM";
+    assert_eq!(assert_same_output(&machine, print_masks), "0\n0\n");
+    let change_signals = "env --ignore-signal=HUP,INT,USR2,CHLD --block-signal=USR1,TERM";
     assert_eq!(
         assert_same_output(&machine, &format!("{change_signals} {print_masks}")),
         "16896\n2051\n"
@@ -115,8 +111,7 @@ struct Terminal(Child);
 impl Terminal {
     fn open(machine: &Machine) -> Self {
         needs(&["script"]);
-        let mut command =
-            machine.script("exec env --default-signal script -qec 'bash --norc -i' /dev/null");
+        let mut command = machine.script("exec script -qec 'bash --norc -i' /dev/null");
         let screen = File::create(machine.dir.join("screen")).expect("create the file");
         command.env("SHELL", "/bin/sh").stdin(Stdio::piped()).stdout(screen);
         Self(command.spawn().expect("spawn the command"))

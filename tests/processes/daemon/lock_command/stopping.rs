@@ -19,8 +19,7 @@ fn each_signal_arrives_once_and_unchanged() {
     let machine = Machine::new();
     let traps = "for s in HUP INT QUIT TERM USR1 USR2; do trap \"echo $s >>got\" $s; done";
     let job = format!("{traps}; trap \"exit 9\" ALRM; {IDLE}");
-    let lock = machine.start(&format!("exec env --default-signal $P lock x -- sh -c '{job}'"));
-    machine.wait_for_file("up");
+    let lock = machine.hold("lock x", &job);
     let mut expected = String::new();
     let mut expect_signal = |name: &str| {
         expected += &format!("{name}\n");
