@@ -43,7 +43,14 @@ fn voter_without_the_command_leads_only_if_no_other_can() {
     let (code, json) = fixture.run(OBSERVER, "status --check --json");
     assert!(code == Some(0) && !json.contains("hunter2"), "{json}");
 
-    assert!(fixture.problems(OBSERVER).iter().all(|problem| problem["code"] != "unhealthy"));
+    // The voter's rank arrives by gossip, and the reason for it with the leader's summary, in either order.
+    support::wait_for("a voter that ranks as unhealthy, but is not reported as such", || {
+        let status = fixture.cluster.status(OBSERVER).0;
+        let ranks_as_unhealthy = status["voters"][NAMES[lacking]]["ineligible"] == "unhealthy";
+        let problems = status["problems"].as_array()?;
+        let is_reported = problems.iter().any(|problem| problem["code"] == "unhealthy");
+        (ranks_as_unhealthy && !is_reported).then_some(())
+    });
 
     let since = Instant::now();
     for node in [second, first] {
