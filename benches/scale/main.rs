@@ -1,8 +1,8 @@
 //! Measures the per-member cost of membership in virtual time, for clusters of 5 to 5,000 members.
 //!
-//! Each member is the production state machine with a full member table, so 5,000 members need 18
-//! GB of memory and more than half an hour. Byte counts include the IPv4 and UDP headers. Links are
-//! lossless and take 1 to 2 ms.
+//! Each member is the production state machine with a full member table, so 5,000 members need more
+//! than 24 GB of memory and more than half an hour. Byte counts include the IPv4 and UDP headers.
+//! Links are lossless and take 1 to 2 ms.
 //!
 //! All members start simultaneously with every other member in their configuration, which is the
 //! worst case for joining. At 5,000 members the tables are then seeded through gossip, because
