@@ -137,7 +137,7 @@ impl<'a> Driver<'a> {
 
             if self.supervision.watches_leftovers() {
                 let has_work = has_children && !leftovers::unfinished_work().is_empty();
-                if self.supervision.is_waiting() && !has_work {
+                if self.supervision.is_awaiting_work() && !has_work {
                     self.on_work_ended(inbox).await;
                     continue;
                 }
@@ -231,7 +231,7 @@ impl<'a> Driver<'a> {
         if let Some(command) = self.command {
             return ignores(command.to_string());
         }
-        self.supervision.is_waiting()
+        self.supervision.is_awaiting_work()
             && !self.has_lost_work_to_hangup
             && leftovers::unfinished_work().iter().map(Pid::to_string).all(ignores)
     }

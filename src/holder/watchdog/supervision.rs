@@ -113,10 +113,10 @@ pub(super) enum Action {
 /// How far the command is from running normally.
 ///
 /// ```text
-/// Running <-> Expiring --------------------------> Killing
-/// Running  or Expiring -> Lingering -> Stopping -> Killing
-/// Running  or Expiring --------------> Stopping
-///            Lingering <-> Waiting --> Stopping
+/// Running <-> Expiring ---------------------------------> Killing
+/// Running  or Expiring -> GracePeriod ------> Stopping -> Killing
+/// Running  or Expiring ---------------------> Stopping
+///             GracePeriod <-> AwaitingWork -> Stopping
 /// ```
 ///
 /// [`Event::Gone`] ends the supervision in any stage.
@@ -124,7 +124,7 @@ pub(super) enum Action {
 enum Stage {
     /// The watchdog has not asked the command to stop.
     ///
-    /// Becomes `Expiring` when only the grace period is left of the lock, `Lingering` when the
+    /// Becomes `Expiring` when only the grace period is left of the lock, `GracePeriod` when the
     /// command exits, and `Stopping` when the lock moves or is lost.
     Running,
     /// The command has had SIGTERM, but a renewal may still save it.
@@ -135,13 +135,13 @@ enum Stage {
     /// The command has exited, and the processes that it left behind may finish on their own.
     ///
     /// Becomes `Stopping` at `until`, or earlier if the lock moves, is lost or is about to expire.
-    /// Becomes `Waiting` if there is a [`Wait`], and some of the processes are unfinished work.
-    Lingering { until: Duration },
+    /// Becomes `AwaitingWork` if there is a [`Wait`], and some of the processes are unfinished work.
+    GracePeriod { until: Duration },
     /// The command has exited, but its work goes on. Whatever stops that work interrupts the run.
     ///
-    /// Returns to `Lingering` when only daemons are left, or at a termination signal. Becomes
+    /// Returns to `GracePeriod` when only daemons are left, or at a termination signal. Becomes
     /// `Stopping` at the limit, or earlier if the lock moves, is lost or is about to expire.
-    Waiting,
+    AwaitingWork,
     /// Every process has had SIGTERM, and no renewal changes that.
     ///
     /// Becomes `Killing` at `kill_at`, or just before the lock's deadline if that is earlier.
@@ -315,8 +315,8 @@ impl Supervision {
     }
 
     /// Returns whether the lock is kept for the unfinished work of a command that has exited.
-    pub(super) fn is_waiting(&self) -> bool {
-        self.stage == Stage::Waiting
+    pub(super) fn is_awaiting_work(&self) -> bool {
+        self.stage == Stage::AwaitingWork
     }
 
     /// Returns when the processes get SIGKILL, unless an event changes that.
@@ -331,8 +331,8 @@ impl Supervision {
     /// Returns when the tick after the one at `now` is due.
     pub(super) fn next_deadline(&self, now: Duration) -> Option<Duration> {
         let of_stage = match self.stage {
-            Stage::Lingering { until } => Some(until),
-            Stage::Waiting => Some(now + WORK_POLL_INTERVAL),
+            Stage::GracePeriod { until } => Some(until),
+            Stage::AwaitingWork => Some(now + WORK_POLL_INTERVAL),
             Stage::Killing { since, .. } if now < since + KILL_TIMEOUT => Some(now + KILL_INTERVAL),
             Stage::Killing { since, .. } => Some(since + STUCK_AFTER),
             _ => None,
@@ -358,7 +358,7 @@ impl Supervision {
     /// Returns why the watchdog has asked the command to stop, if it has.
     fn cause(&self) -> Option<Cause> {
         match &self.stage {
-            Stage::Running | Stage::Lingering { .. } | Stage::Waiting => None,
+            Stage::Running | Stage::GracePeriod { .. } | Stage::AwaitingWork => None,
             Stage::Expiring { reason, .. } => Some(Cause::Expiring(reason.clone())),
             Stage::Stopping { cause, .. } | Stage::Killing { cause, .. } => Some(cause.clone()),
         }
@@ -375,8 +375,8 @@ impl Supervision {
         }
 
         if self.exit.is_some() {
-            if is_termination && !is_broadcast && matches!(self.stage, Stage::Lingering { .. }) {
-                self.stage = Stage::Lingering { until: now };
+            if is_termination && !is_broadcast && matches!(self.stage, Stage::GracePeriod { .. }) {
+                self.stage = Stage::GracePeriod { until: now };
             }
             return;
         }
@@ -410,7 +410,7 @@ impl Supervision {
         self.stop_requested_at.get_or_insert(now);
 
         match self.stage {
-            Stage::Lingering { until } if is_broadcast => self.linger(until),
+            Stage::GracePeriod { until } if is_broadcast => self.begin_grace_period(until),
             Stage::Stopping { cause: Cause::Exited, ref mut kill_at } => {
                 *kill_at = (now + self.stop_grace).max(*kill_at);
             }
@@ -419,14 +419,14 @@ impl Supervision {
     }
 
     /// Leaves the remaining processes alone, at least until `until`.
-    fn linger(&mut self, mut until: Duration) {
+    fn begin_grace_period(&mut self, mut until: Duration) {
         // If all have had SIGTERM, they are saving their state already. A second one would abort many
         // programs, and the commands in a script's trap, so it comes only one grace period before the
         // kill. A signal to a process group proves less: it misses whatever runs under `timeout`.
         if self.is_unit_terminated {
             until = until.max(self.earliest_kill().saturating_sub(self.grant.grace));
         }
-        self.stage = Stage::Lingering { until };
+        self.stage = Stage::GracePeriod { until };
     }
 
     /// Returns the time before which the exit of the first process must not lead to SIGKILL.
@@ -455,10 +455,12 @@ impl Supervision {
         match self.stage {
             // Leftover processes, such as a log compressor, get at least the grace period to finish.
             Stage::Running if cause == Cause::Exited && self.forwarded == SigSet::empty() => {
-                self.linger(now + self.grant.grace);
+                self.begin_grace_period(now + self.grant.grace);
                 self.wait = self.wait_after(now, status);
             }
-            Stage::Running | Stage::Expiring { .. } => self.stage = Stage::Lingering { until: now },
+            Stage::Running | Stage::Expiring { .. } => {
+                self.stage = Stage::GracePeriod { until: now }
+            }
             // The command may have started processes since its SIGTERM.
             _ => self.actions.push(Action::Terminate),
         }
@@ -480,22 +482,22 @@ impl Supervision {
 
     fn on_leftovers(&mut self, now: Duration, has_work: bool) {
         match self.stage {
-            Stage::Lingering { .. } if has_work && self.wait.is_some() => {
-                self.stage = Stage::Waiting;
+            Stage::GracePeriod { .. } if has_work && self.wait.is_some() => {
+                self.stage = Stage::AwaitingWork;
             }
             // Nothing shows that the work has ended while the lock was held.
-            Stage::Waiting if !has_work && self.has_expired(now) => {
+            Stage::AwaitingWork if !has_work && self.has_expired(now) => {
                 self.stop(now, Cause::Lost(self.failure(now)), now);
             }
             // The daemons get the grace period too, because a tunnel may still be sending.
-            Stage::Waiting if !has_work => self.linger(now + self.grant.grace),
+            Stage::AwaitingWork if !has_work => self.begin_grace_period(now + self.grant.grace),
             _ => {}
         }
     }
 
     /// Ends the wait because of a termination signal. If work is unfinished, so is the run.
     fn interrupt_wait(&mut self, now: Duration, signal: Signal) {
-        if self.stage == Stage::Waiting
+        if self.stage == Stage::AwaitingWork
             && let Some(exit) = &mut self.exit
         {
             exit.was_interrupted = true;
@@ -507,13 +509,13 @@ impl Supervision {
     /// Leaves unfinished work no more time than any other leftover.
     fn end_wait(&mut self, now: Duration) {
         self.wait = None;
-        if self.stage == Stage::Waiting {
-            self.linger(now + self.grant.grace);
+        if self.stage == Stage::AwaitingWork {
+            self.begin_grace_period(now + self.grant.grace);
         }
     }
 
     fn report_wait_if_due(&mut self, now: Duration) {
-        if self.stage == Stage::Waiting
+        if self.stage == Stage::AwaitingWork
             && let Some(wait) = &mut self.wait
             && wait.report_at.is_some_and(|at| now >= at)
         {
@@ -561,21 +563,21 @@ impl Supervision {
                 self.stage = Stage::Expiring { since: now, reason: self.failure(now) };
                 self.request_stop(now);
             }
-            Stage::Lingering { until } if is_expiring || now >= until => {
+            Stage::GracePeriod { until } if is_expiring || now >= until => {
                 if self.has_exited_unasked() {
                     self.actions.push(Action::ReportLeftovers);
                 }
                 let kill_at = until.max(now) + self.grant.grace;
                 self.stop(now, Cause::Exited, kill_at.max(self.earliest_kill()));
             }
-            Stage::Waiting if self.wait.is_some_and(|wait| now >= wait.ends_at) => {
+            Stage::AwaitingWork if self.wait.is_some_and(|wait| now >= wait.ends_at) => {
                 if let Some(exit) = &mut self.exit {
                     exit.fail_with(TIMED_OUT);
                 }
                 self.actions.push(Action::ReportTimeout);
                 self.stop(now, Cause::Exited, now + self.stop_grace);
             }
-            Stage::Waiting if is_expiring => {
+            Stage::AwaitingWork if is_expiring => {
                 self.stop(now, Cause::Expiring(self.failure(now)), now + self.stop_grace);
             }
             _ => {}
@@ -592,14 +594,14 @@ impl Supervision {
     fn stop(&mut self, now: Duration, reason: Cause, at: Duration) {
         self.wait = None;
         // The command has exited, but it is this stop that ends its work.
-        if self.stage == Stage::Waiting
+        if self.stage == Stage::AwaitingWork
             && let Some(exit) = &mut self.exit
         {
             exit.cause = reason.clone();
         }
 
         match &mut self.stage {
-            Stage::Running | Stage::Lingering { .. } | Stage::Waiting => {
+            Stage::Running | Stage::GracePeriod { .. } | Stage::AwaitingWork => {
                 self.stage = Stage::Stopping { cause: reason, kill_at: at };
                 self.request_stop(now);
             }
