@@ -15,9 +15,10 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use super::inbox::Inbox;
 use super::supervision::{Action, Event, Linger, Supervision};
 use super::warnings::Warnings;
-use super::{Assignment, Ending, Inbox, launch, leftovers, tree};
+use super::{Assignment, Ending, launch, leftovers, tree};
 use crate::config::KillMode;
 use crate::holder::addresses::Addresses;
 use crate::holder::outcome::is_stderr_mailed;

@@ -19,6 +19,7 @@
 //! 6. Waiting for the command's [`leftovers`] postpones no deadline of the lock.
 
 mod driver;
+mod inbox;
 mod launch;
 mod leftovers;
 pub mod signals;
@@ -35,13 +36,12 @@ use ringrift_client::session::{
 use serde::{Deserialize, Serialize};
 use std::ffi::{CString, OsString};
 use std::io;
-use std::os::fd::{AsFd as _, RawFd};
-use tokio::net::UnixStream;
+use std::os::fd::RawFd;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use self::driver::{Driver, now};
-use self::signals::SignalQueue;
+use self::inbox::Inbox;
 pub(super) use self::supervision::STOP_GRACE;
 use self::warnings::Warnings;
 use super::addresses::Addresses;
@@ -49,7 +49,6 @@ use crate::config::KillMode;
 use crate::process::descendants::{self, REAPER};
 use crate::process::virtual_ip::AddressState;
 use crate::system::clock::{MAX_SLEEP, Timer};
-use crate::system::json_lines::{LineReader, to_line};
 use crate::telemetry::work::describe_exit;
 use ringrift_proto::time::format_duration;
 
@@ -62,9 +61,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// If the lock expires within this time anyway, its release is retried only briefly.
 const EXPIRES_SOON: Duration = Duration::from_secs(20);
-
-/// How long to wait for `lock` to forward the signals that it has received.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The command that the watchdog runs, and the lock session that protects it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -360,152 +356,5 @@ async fn prepare(
                 Status::Revoked(_) => return Err(not_started(75, "the lock was lost")),
             },
         }
-    }
-}
-
-/// The watchdog's inputs from `lock` and from the kernel.
-struct Inbox {
-    stream: UnixStream,
-    lines: LineReader<ToWatchdog>,
-    signals: SignalQueue,
-    /// Signals from `lock` that have yet to be forwarded, and whether each was broadcast.
-    relayed: Vec<(i32, bool)>,
-    /// The first termination signal that `lock` or the watchdog has received. A SIGHUP gives way to
-    /// any other, because it may be forgotten.
-    termination: Option<i32>,
-    /// Whether the watchdog itself has received SIGTERM since the last tick.
-    has_received_sigterm: bool,
-    /// The report that the session sends, if the lock is a service.
-    published: Option<watch::Sender<CandidateReport>>,
-    /// The report to publish next, unless the command is stopping.
-    next_report: Option<CandidateReport>,
-    /// The state of the addresses that `lock` has been told.
-    address_state: AddressState,
-    is_flushed: bool,
-    is_open: bool,
-}
-
-impl Inbox {
-    fn open() -> io::Result<Self> {
-        let stream =
-            std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-        stream.set_nonblocking(true)?;
-        Ok(Self {
-            stream: UnixStream::from_std(stream)?,
-            lines: LineReader::default(),
-            signals: SignalQueue::new(&signals::TERMINATION)?,
-            relayed: Vec::new(),
-            termination: None,
-            has_received_sigterm: false,
-            published: None,
-            next_report: None,
-            address_state: AddressState::Pending,
-            is_flushed: false,
-            is_open: true,
-        })
-    }
-
-    /// Waits for the first message. Returns `None` if `lock` dies first.
-    async fn assignment(&mut self) -> Option<Box<Assignment>> {
-        while self.is_open {
-            self.stream.readable().await.ok()?;
-            if let Some(assignment) = self.read_messages() {
-                return Some(assignment);
-            }
-        }
-        None
-    }
-
-    /// Waits until there may be something to [`receive`](Self::receive), including the exit of a
-    /// child.
-    async fn wait(&self) {
-        tokio::select! {
-            _ = self.stream.readable(), if self.is_open => {}
-            () = self.signals.wait() => {}
-        }
-    }
-
-    fn receive(&mut self) {
-        self.read_messages();
-        for received in self.signals.drain() {
-            if received.is_termination() {
-                self.record_termination(received.signal as i32);
-            }
-            self.has_received_sigterm |= received.signal == Signal::SIGTERM;
-        }
-    }
-
-    fn record_termination(&mut self, number: i32) {
-        self.forget_hangup();
-        self.termination.get_or_insert(number);
-    }
-
-    fn forget_hangup(&mut self) {
-        self.termination.take_if(|number| *number == Signal::SIGHUP as i32);
-    }
-
-    const fn is_terminating(&self) -> bool {
-        self.termination.is_some()
-    }
-
-    /// Passes the state of the addresses to `lock`, and the report that `lock` derives to the session.
-    fn exchange_report(&mut self, addresses: &Addresses) {
-        let Some(published) = &self.published else { return };
-        let state = addresses.state();
-        if state != self.address_state {
-            self.send(&FromWatchdog::Addresses(state.clone()));
-            self.address_state = state;
-        }
-        if let Some(next) = self.next_report.take() {
-            published.send_replace(next);
-        }
-    }
-
-    /// Overrides the candidate's stage, until the next [`Self::exchange_report`].
-    fn report_stage(&mut self, stage: Stage) {
-        let Some(published) = &self.published else { return };
-        published.send_modify(|report| {
-            // A command that outlives the warning of an expiring lock serves again.
-            self.next_report.get_or_insert_with(|| report.clone());
-            if let Some(evidence) = &mut report.evidence {
-                evidence.stage = stage;
-            }
-        });
-    }
-
-    fn read_messages(&mut self) -> Option<Box<Assignment>> {
-        let (messages, is_open) = self.lines.receive(&self.stream);
-        self.is_open &= is_open;
-
-        let mut assignment = None;
-        for message in messages {
-            match message {
-                ToWatchdog::Start(start) => assignment = Some(start),
-                ToWatchdog::Report(report) => self.next_report = Some(report),
-                ToWatchdog::Terminating(number) => self.record_termination(number),
-                ToWatchdog::Signal { number, broadcast } => self.relayed.push((number, broadcast)),
-                ToWatchdog::Flushed => self.is_flushed = true,
-            }
-        }
-        assignment
-    }
-
-    /// Waits until `termination` reflects every signal that `lock` has received so far.
-    async fn flush(&mut self) {
-        self.is_flushed = false;
-        self.send(&FromWatchdog::Flush);
-        let reply = async {
-            self.receive();
-            while self.is_open && !self.is_flushed && !self.is_terminating() {
-                self.wait().await;
-                self.receive();
-            }
-        };
-        let _ = timeout(FLUSH_TIMEOUT, reply).await;
-    }
-
-    fn send(&self, message: &FromWatchdog) {
-        // The few short messages fit in the socket's buffer, and `lock` may be dead.
-        let _ = rustix::io::write(&self.stream, &to_line(message));
     }
 }
