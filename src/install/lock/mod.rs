@@ -90,6 +90,7 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
 
     let drop_in = settings(request, installed_binary(&template)?)?;
     let text = drop_in.render()?;
+    check_options(&drop_in.command_line)?;
 
     let has_changed = old_text.as_ref() != Some(&text);
     let only_adds_ordering = old_text.as_ref() == Some(&text.replacen(AFTER_MOUNTS, "", 1));
@@ -227,6 +228,24 @@ fn installed_binary(template: &Path) -> Result<OsString, Failure> {
         )));
     }
     Ok(binary.into())
+}
+
+/// Refuses options that the unit's binary does not accept, because it is from an older release.
+fn check_options(command_line: &[OsString]) -> Result<(), Failure> {
+    // The options are parsed from left to right, so the help is printed only if all of them are valid.
+    let options = command_line.iter().take_while(|word| *word != "--");
+    let mut words: Vec<&str> = options.filter_map(|word| word.to_str()).collect();
+    words.push("--help");
+
+    command(&words, "").map_err(|error| {
+        let error = error.to_string();
+        let reason = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
+        refuse(&format!(
+            "the unit would run {}, which rejects this command line ({}): upgrade that binary first",
+            words[0],
+            sanitize(reason)
+        ))
+    })
 }
 
 /// Captures this process's command line without `--install`, and the context that it depends on.
