@@ -17,7 +17,7 @@ use super::addresses::{self, ips_of};
 use super::candidate::Event;
 use super::driver::Driver;
 use super::watchdog::signals::{ReceivedSignal, SignalQueue};
-use super::watchdog::{self, Assignment, Ending, FromWatchdog, ToWatchdog, tree};
+use super::watchdog::{self, Assignment, Ending, FromWatchdog, Sender, ToWatchdog, tree};
 use crate::config::KillMode;
 use crate::config::token;
 use crate::exit::{Exit, Failure};
@@ -196,10 +196,11 @@ struct Relay {
     stream: UnixStream,
     observer: SignalObserver,
     inherited: Vec<Pid>,
+    is_job: bool,
     /// The latest report that the watchdog has been given.
     report: CandidateReport,
     /// Signals that are held back for [`BROADCAST_SKEW`], until `relay_at`.
-    pending: Vec<ReceivedSignal>,
+    pending: Vec<(ReceivedSignal, Sender)>,
     relay_at: Instant,
     /// The termination signals received so far.
     received: SigSet,
@@ -218,7 +219,8 @@ impl Relay {
         };
         let SpareWatchdog { watchdog, stream: mut ours, observer, stdin, inherited } = spare;
 
-        let is_installed = reports_status() && session.config().job.is_none();
+        let is_job = session.config().job.is_some();
+        let is_installed = reports_status() && !is_job;
         let assignment = Assignment {
             session: session.hand_over(),
             command,
@@ -245,6 +247,7 @@ impl Relay {
             stream,
             observer,
             inherited,
+            is_job,
             report,
             pending: Vec::new(),
             relay_at: Instant::now(),
@@ -298,14 +301,31 @@ impl Relay {
                 continue;
             }
 
-            if received.is_termination() {
-                self.send(&ToWatchdog::Terminating(received.signal as i32));
+            let sender = self.identify_sender(&received);
+            if received.is_termination() && sender != Sender::Job {
+                self.send(&ToWatchdog::Terminating { number: received.signal as i32, sender });
                 self.received.add(received.signal);
             }
             if self.pending.is_empty() {
                 self.relay_at = Instant::now() + BROADCAST_SKEW;
             }
-            self.pending.push(received);
+            // Even the job's own signal is pending in the observer, which `relay` clears.
+            self.pending.push((received, sender));
+        }
+    }
+
+    fn identify_sender(&self, received: &ReceivedSignal) -> Sender {
+        if !self.is_job || !received.is_termination() {
+            return Sender::Outside;
+        }
+
+        match received.identify_sender(Pid::from_child(&self.watchdog)) {
+            // One system call signals a whole process group, so there is no skew to wait for.
+            Sender::Exited { pid, .. } => {
+                let is_broadcast = self.observer.observed().contains(received.signal);
+                Sender::Exited { pid, is_broadcast }
+            }
+            sender => sender,
         }
     }
 
@@ -313,13 +333,14 @@ impl Relay {
         let observed = self.observer.take();
         self.collect(signals);
 
-        for ReceivedSignal { signal, from_kernel } in core::mem::take(&mut self.pending) {
+        for (received, sender) in core::mem::take(&mut self.pending) {
+            let ReceivedSignal { signal, from_kernel, .. } = received;
             // The terminal sends these signals to the whole foreground process group. SIGHUP is
             // excluded, because it goes only to the session leader.
             let from_terminal = from_kernel
                 && matches!(signal, Signal::SIGINT | Signal::SIGQUIT | Signal::SIGWINCH);
             let broadcast = from_terminal || observed.contains(signal);
-            self.send(&ToWatchdog::Signal { number: signal as i32, broadcast });
+            self.send(&ToWatchdog::Signal { number: signal as i32, broadcast, sender });
         }
     }
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod accounts;
 pub mod clock;
+pub(crate) mod enclosing_unit;
 pub mod entropy;
 pub(crate) mod entry;
 pub mod json_lines;

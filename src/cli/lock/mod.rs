@@ -36,8 +36,8 @@ The command runs as it would under flock(1), with the same standard input, termi
 priority. The differences:
   - SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM and SIGWINCH are forwarded, unless they were ignored at \
 startup, as under nohup.
-  - Processes that the command leaves behind are stopped before the lock is released. Daemons, and others that --linger does \
-not wait for, get the grace period to finish, then SIGTERM, then SIGKILL after a second grace period. \
+  - Processes that the command leaves behind are stopped before the lock is released, except the daemons of a job that has \
+finished. Those that --linger does not wait for get the grace period to finish, then SIGTERM, then SIGKILL after a second grace period. \
 If SIGTERM was received, they have at least 15s (or --grace) from then, unless the lock expires.
   - RINGRIFT_CLUSTER_AUTH_TOKEN is removed from the command's environment; RINGRIFT_CLUSTER_AUTH_TOKEN_FILE is passed through.
   - An empty file, or a binary for another processor, fails to start with status 126 instead of being run by /bin/sh.
@@ -65,7 +65,8 @@ Exit status: the command's exit status, or 128 plus the signal that killed it. O
    69  the node did not respond within a minute (less with -n or --wait)
    75  the lock was not acquired, was lost, or moved to another machine
   124  the command succeeded, but the processes that it left behind were stopped after --linger
-  126, 127  the lock was acquired, but the command could not be executed (127: not found)"
+  126, 127  the lock was acquired, but the command could not be executed (127: not found)
+  137  the command succeeded, but the work that it left behind was killed by SIGKILL"
 );
 
 const ONCE_HELP: &str = concat!(
@@ -78,7 +79,7 @@ The shell runs the rest of the line on every machine, so `| gzip > FILE` after t
 pipes, redirections and && inside the job, with a script or with:
   ringrift-p2p once backup -- bash -o pipefail -c 'dump | gzip > FILE'
 
-A run is finished when the command exits on its own, with any status. A run that is interrupted (by a signal to `once` \
+A run is finished when the command exits on its own, with any status. A run that is interrupted (by a signal to `once` from outside the job, \
 or the loss of the lock), fails during a shutdown, or cannot start goes to another machine that is waiting. `ringrift-p2p jobs` shows the \
 recorded runs.
 
@@ -94,7 +95,8 @@ Exit status: the command's exit status, also on the machines that have left the 
    69  the node did not respond within a minute (less with --wait)
    75  the lock was lost, --wait expired, a later invocation superseded this one, --no-retry prevented repeating an interrupted run, or this invocation is so late that the history no longer shows whether the job ran
   124  the command succeeded, but the processes that it left behind were stopped after --linger
-  126, 127  the lock was acquired, but the command could not be executed (127: not found)"
+  126, 127  the lock was acquired, but the command could not be executed (127: not found)
+  137  the command succeeded, but the work that it left behind was killed by SIGKILL"
 );
 
 /// The arguments of `lock`.
@@ -191,13 +193,13 @@ pub struct JobArgs {
     /// How long to keep the lock for processes that the command leaves behind (default: 15m for a job)
     ///
     /// They may finish their work, as under flock. At the limit they are stopped, and the run has
-    /// failed. Daemons, which lead their own session as ssh-agent does, are not waited for, and are
-    /// stopped afterwards. With 0, nothing is waited for.
+    /// failed. Daemons, which are in another session as ssh-agent is, are not waited for: `once` leaves
+    /// them running, and `lock` stops them. With 0, nothing is waited for, and daemons are stopped too.
     ///
     /// `lock` waits only if its command exits with status 0.
     ///
-    /// Default: 15m for `once`, and for `lock` with -n or -w. Otherwise `lock` does not wait, because
-    /// it may be running a service.
+    /// Default: 15m for `once`, and for `lock` with -n or -w. Otherwise `lock` does not wait, nor does a
+    /// service, because another machine should take over.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub linger: Option<Duration>,
     /// The node to request the lock from.
@@ -283,7 +285,8 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
 
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
     let ServiceArgs { claim, notify, .. } = args.service;
-    let options = args.job.into_options(wait, wait.is_some());
+    let is_task = wait.is_some() && config.service.is_none();
+    let options = args.job.into_options(wait, is_task);
     holder::run(&config, &Options { check, claim, claim_timeout, notify, ..options })
 }
 

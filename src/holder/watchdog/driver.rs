@@ -7,18 +7,19 @@ use ringrift_client::api::Stage;
 use ringrift_client::api::summary::Survivors;
 use ringrift_client::session::{Config, Grant, Status};
 use ringrift_proto::time::format_duration;
-use rustix::process::Pid;
-use std::collections::HashSet;
+use rustix::process::{Pid, getpid};
+use std::collections::{BTreeSet, HashSet};
 use std::io::{self, IsTerminal as _};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::inbox::Inbox;
+use super::inbox::{Inbox, RelayedSignal};
+use super::leftovers::{Kind, Leftovers};
 use super::supervision::{Action, Event, Linger, Supervision};
 use super::warnings::Warnings;
-use super::{Assignment, Ending, launch, leftovers, tree};
+use super::{Assignment, Ending, launch, tree};
 use crate::config::KillMode;
 use crate::holder::addresses::Addresses;
 use crate::holder::outcome::is_stderr_mailed;
@@ -26,7 +27,7 @@ use crate::process::descendants::{self, exit_code};
 use crate::process::signals::read_proc_sigset;
 use crate::state::stuck_holder;
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
-use crate::system::shutdown;
+use crate::system::{enclosing_unit, shutdown};
 
 /// How long to wait for a termination signal after a job exits. A shutdown signals the processes of
 /// a service one by one, so a job can exit just before the signal reaches `once`.
@@ -43,6 +44,16 @@ pub(super) fn now() -> Duration {
     Duration::from_nanos(SystemClock.now().as_nanos())
 }
 
+/// The children that have exited since the last look.
+struct Reaped {
+    /// The exit status of the command's first process.
+    command_status: Option<u8>,
+    /// The exit statuses of unfinished work, other than 0.
+    work_failures: BTreeSet<u8>,
+    /// Whether any children remain.
+    has_children: bool,
+}
+
 pub(super) struct Driver<'a> {
     config: &'a Config,
     warnings: &'a mut Warnings,
@@ -53,12 +64,19 @@ pub(super) struct Driver<'a> {
     command: Option<nix::unistd::Pid>,
     /// The process group of `lock`, in which the command started.
     group: nix::unistd::Pid,
+    /// The session of `lock`, in which the command started.
+    session: Option<Pid>,
     parent: u32,
     kill_mode: KillMode,
     /// See [`Assignment::linger`].
     linger: Option<Duration>,
     /// Whether SIGHUP has killed a leftover.
     has_lost_work_to_hangup: bool,
+    /// The unfinished work at the last look.
+    work: Vec<Pid>,
+    /// Whether a daemon that stays in the unit of `once` would get only SIGKILL from systemd.
+    unit_kills_daemons: bool,
+    has_spared_daemons: bool,
     /// The processes that have been sent SIGTERM.
     terminated: HashSet<Pid>,
     /// How the command ended, and whether processes survive.
@@ -76,6 +94,7 @@ impl<'a> Driver<'a> {
         stuck: watch::Sender<Option<String>>,
     ) -> Result<Self, Ending> {
         let group = getpgrp();
+        let session = tree::session(getpid());
         let command = launch::spawn(assignment, inherited_mask, &config.name, grant.token)?;
         // A new session, not just a new group: a parent in the same session would keep the job's
         // process group from ever being orphaned. This cannot fail, because the watchdog is not a
@@ -94,10 +113,14 @@ impl<'a> Driver<'a> {
             supervision: Supervision::new(config, grant, linger),
             command: Some(command),
             group,
+            session,
             parent: assignment.parent,
             kill_mode: assignment.kill_mode,
             linger: assignment.linger,
             has_lost_work_to_hangup: false,
+            work: Vec::new(),
+            unit_kills_daemons: false,
+            has_spared_daemons: false,
             terminated: HashSet::new(),
             result: None,
         })
@@ -122,32 +145,31 @@ impl<'a> Driver<'a> {
             }
             self.warnings.check_grant(self.config, self.supervision.grant());
 
-            let mut exit_status = None;
-            let has_children = descendants::reap(|pid, wait| {
-                if self.command.take_if(|command| command.as_raw() == pid.as_raw_pid()).is_some() {
-                    exit_status = Some(exit_code(wait.exit_status(), wait.terminating_signal()));
-                } else if self.command.is_none() {
-                    self.has_lost_work_to_hangup |=
-                        wait.terminating_signal() == Some(Signal::SIGHUP as i32);
-                }
-            });
-            if let Some(exit_status) = exit_status {
-                self.on_exit(exit_status, inbox).await;
+            let Reaped { command_status, work_failures, has_children } = self.reap(inbox);
+            if let Some(status) = command_status {
+                self.on_exit(status, inbox).await;
+                continue;
+            }
+            if !work_failures.is_empty() && self.supervision.is_awaiting_work() {
+                self.on_work_failed(&work_failures).await;
                 continue;
             }
 
             if self.supervision.watches_leftovers() {
-                let has_work = has_children && !leftovers::unfinished_work().is_empty();
+                let leftovers = if has_children { self.leftovers() } else { Leftovers::default() };
+                self.work = leftovers.processes(&[Kind::Work]);
+                let has_work = !self.work.is_empty();
                 if self.supervision.is_awaiting_work() && !has_work {
                     self.on_work_ended(inbox).await;
                     continue;
                 }
-                self.handle(Event::Leftovers { has_work });
+                self.handle(Event::Leftovers { has_work, has_sleeps: leftovers.has(Kind::Sleep) });
             }
 
             if has_children {
                 self.tick(inbox);
-            } else {
+            }
+            if !has_children || (self.has_spared_daemons && self.processes().is_empty()) {
                 self.handle(Event::Gone);
             }
             if let Some(result) = self.result {
@@ -174,14 +196,38 @@ impl<'a> Driver<'a> {
         }
     }
 
+    fn reap(&mut self, inbox: &mut Inbox) -> Reaped {
+        let mut command_status = None;
+        let mut work_failures = BTreeSet::new();
+        let has_children = descendants::reap(|pid, wait| {
+            inbox.terminations.on_exit(pid.as_raw_pid(), now());
+
+            let status = exit_code(wait.exit_status(), wait.terminating_signal());
+            if self.command.take_if(|command| command.as_raw() == pid.as_raw_pid()).is_some() {
+                command_status = Some(status);
+            } else if self.command.is_none() {
+                self.has_lost_work_to_hangup |=
+                    wait.terminating_signal() == Some(Signal::SIGHUP as i32);
+                if status != 0 && self.work.contains(&pid) && !self.terminated.contains(&pid) {
+                    work_failures.insert(status);
+                }
+            }
+        });
+        Reaped { command_status, work_failures, has_children }
+    }
+
     async fn on_exit(&mut self, status: u8, inbox: &mut Inbox) {
         self.handle(Event::Exited(status));
 
+        let is_job = self.config.job.is_some();
         let mut is_due_to_shutdown = false;
-        if self.config.job.is_some() && !inbox.is_terminating() {
+        if is_job && !inbox.terminations.has_outside_signal() {
             // Under cron, a shutdown signals the job only after it has stopped what the job needs.
-            let check = async { status != 0 && self.is_machine_shutting_down().await };
+            let check = async { status != 0 && self.ask(shutdown::has_begun).await };
             (is_due_to_shutdown, ()) = tokio::join!(check, self.collect_signals(inbox));
+        }
+        if self.supervision.has_failed_unsignalled() {
+            inbox.terminations.attribute_to_job(now());
         }
 
         // SIGKILL to the process group kills the command and `lock` together.
@@ -190,18 +236,33 @@ impl<'a> Driver<'a> {
         } else if is_due_to_shutdown {
             self.handle(Event::ShuttingDown);
         }
+
+        if is_job && self.supervision.watches_leftovers() && !descendants::children().is_empty() {
+            let main = self.parent;
+            self.unit_kills_daemons =
+                self.ask(move || enclosing_unit::kills_leftovers_of(main)).await;
+        }
+    }
+
+    async fn on_work_failed(&mut self, statuses: &BTreeSet<u8>) {
+        let is_shutting_down = self.config.job.is_some() && self.ask(shutdown::has_begun).await;
+        for &status in statuses {
+            self.handle(Event::WorkFailed { status, is_shutting_down });
+        }
     }
 
     /// Handles the end of the unfinished work, which may have died of a signal that is still on its way
     /// here.
     async fn on_work_ended(&mut self, inbox: &mut Inbox) {
         self.collect_signals(inbox).await;
-        if let Some(signal) = inbox.termination.and_then(|number| Signal::try_from(number).ok()) {
+        if let Some(signal) =
+            inbox.terminations.first().and_then(|number| Signal::try_from(number).ok())
+        {
             self.handle(Event::Signal { signal, is_broadcast: true, is_in_group: true });
         } else if !inbox.is_open {
             self.handle(Event::Interrupted);
         }
-        self.handle(Event::Leftovers { has_work: false });
+        self.handle(Event::Leftovers { has_work: false, has_sleeps: false });
     }
 
     /// Waits for a termination signal that coincides with an exit.
@@ -216,8 +277,9 @@ impl<'a> Driver<'a> {
         inbox.receive();
     }
 
-    async fn is_machine_shutting_down(&self) -> bool {
-        let check = timeout(self.time_until_kill(), spawn_blocking(shutdown::has_begun));
+    /// Asks systemd a question, which blocks. The answer is no if it does not come in time.
+    async fn ask(&self, question: impl FnOnce() -> bool + Send + 'static) -> bool {
+        let check = timeout(self.time_until_kill(), spawn_blocking(question));
         matches!(check.await, Ok(Ok(true)))
     }
 
@@ -234,20 +296,23 @@ impl<'a> Driver<'a> {
         }
         self.supervision.is_awaiting_work()
             && !self.has_lost_work_to_hangup
-            && leftovers::unfinished_work().iter().map(Pid::to_string).all(ignores)
+            && self.leftovers().processes(&[Kind::Work]).iter().map(Pid::to_string).all(ignores)
     }
 
     fn tick(&mut self, inbox: &mut Inbox) {
         // The watchdog has a session of its own, so its SIGTERM was sent to the whole unit, and not
         // only to a process group.
         let has_received_sigterm = core::mem::take(&mut inbox.has_received_sigterm);
-        if has_received_sigterm && !processes().into_iter().any(tree::has_left_unit) {
+        if has_received_sigterm && !self.processes().into_iter().any(tree::has_left_unit) {
             self.handle(Event::UnitTerminated);
         }
-        for (number, is_broadcast) in core::mem::take(&mut inbox.relayed) {
+        for RelayedSignal { number, is_broadcast, sender } in core::mem::take(&mut inbox.relayed) {
             let Ok(signal) = Signal::try_from(number) else { continue };
+            if inbox.terminations.is_from_job(sender, now()) {
+                continue;
+            }
             if signal == Signal::SIGHUP && self.ignores_hangup() {
-                inbox.forget_hangup();
+                inbox.terminations.forget_hangup();
                 continue;
             }
 
@@ -257,7 +322,7 @@ impl<'a> Driver<'a> {
         }
 
         if !inbox.is_open {
-            let has_protected = processes().into_iter().any(tree::is_protected);
+            let has_protected = self.processes().into_iter().any(tree::is_protected);
             self.handle(Event::Orphaned { has_protected });
         }
         self.handle(Event::Tick);
@@ -275,26 +340,39 @@ impl<'a> Driver<'a> {
                 }
                 Action::Terminate => self.terminate(),
                 Action::ResetTerminated => self.terminated.clear(),
-                Action::Kill => tree::signal(&processes(), rustix::process::Signal::KILL),
-                Action::ReportWait => self.warnings.print(leftovers::describe_wait(name, limit)),
-                Action::ReportTimeout => {
-                    self.warnings.print(leftovers::describe_timeout(name, limit));
+                Action::Kill => tree::signal(&self.processes(), rustix::process::Signal::KILL),
+                Action::KillSleeps => self.kill_sleeps(),
+                Action::SpareDaemons => self.has_spared_daemons = true,
+                Action::ReportKilledWork => self.warnings.print(format!(
+                    "background work of {name} was killed by SIGKILL, so the run has failed"
+                )),
+                Action::ReportWait => {
+                    self.warnings.print(self.leftovers().describe_wait(name, limit));
                 }
-                Action::ReportLeftovers => self.report_leftovers(),
+                Action::ReportTimeout => {
+                    self.warnings.print(self.leftovers().describe_timeout(name, limit));
+                }
+                Action::ReportLeftovers => {
+                    let text =
+                        self.leftovers().describe_stop(name, self.linger, is_stderr_mailed());
+                    if let Some(text) = text {
+                        self.warnings.print(text);
+                    }
+                }
                 Action::ReportKill(time_allowed) => self.warnings.print(format!(
                     "killed {} under the lock {name}: still running {} after SIGTERM",
-                    tree::describe(&processes()),
+                    tree::describe(&self.processes()),
                     format_duration(time_allowed)
                 )),
                 Action::ReportSurvivors => self.warnings.print(format!(
                     "cannot kill {}; keeping the lock {name} for as long as it runs",
-                    tree::describe(&processes())
+                    tree::describe(&self.processes())
                 )),
                 Action::ReportStuck => {
                     let survivors = Survivors {
                         watchdog: std::process::id(),
                         is_job: self.config.job.is_some(),
-                        processes: tree::describe(&processes()),
+                        processes: tree::describe(&self.processes()),
                     };
                     self.stuck.send_replace(Some(stuck_holder::format_reason(&survivors)));
                 }
@@ -302,7 +380,7 @@ impl<'a> Driver<'a> {
                 Action::Abandon(ending) => {
                     self.warnings.print(format!(
                         "cannot kill {}, which is still running although the lock {name} has been lost",
-                        tree::describe(&processes())
+                        tree::describe(&self.processes())
                     ));
                     self.result = Some((ending, true));
                 }
@@ -310,30 +388,46 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Names the leftovers. A daemon, or a stop that `--linger 0` has asked for, is not worth an email.
-    fn report_leftovers(&mut self) {
-        let has_work = !leftovers::unfinished_work().is_empty();
-        let is_expected = !has_work || self.linger == Some(Duration::ZERO);
-        if is_expected && is_stderr_mailed() {
-            return;
+    /// Returns the leftovers, except the daemons that have been spared.
+    fn leftovers(&self) -> Leftovers {
+        let mut leftovers = Leftovers::find(self.session);
+        if self.has_spared_daemons {
+            leftovers.remove(|pid, kind| match kind {
+                Kind::Work => false,
+                // It needs a SIGTERM from here, in order to save its state.
+                Kind::Daemon | Kind::Agent if self.unit_kills_daemons => tree::has_left_unit(pid),
+                Kind::Daemon | Kind::Agent => true,
+                Kind::Sleep => tree::is_protected(pid),
+            });
         }
+        leftovers
+    }
 
-        let suggests_linger = has_work && self.linger.is_none();
-        let text = leftovers::describe_stop(&self.config.name, &processes(), suggests_linger);
-        self.warnings.print(text);
+    /// Returns every process of the command.
+    fn processes(&self) -> Vec<Pid> {
+        if self.has_spared_daemons {
+            return self.leftovers().processes(&Kind::ALL);
+        }
+        descendants::with_descendants(descendants::children())
+    }
+
+    fn kill_sleeps(&mut self) {
+        let sleeps = self.leftovers().roots(&[Kind::Sleep]);
+        tree::signal(&sleeps, rustix::process::Signal::KILL);
+        self.terminated.extend(sleeps);
     }
 
     /// Returns whether a process gets its SIGTERM only once the command has exited.
-    fn is_spared(&self, pid: Pid) -> bool {
+    fn is_deferred(&self, pid: Pid) -> bool {
         self.kill_mode == KillMode::Mixed
             && self.command.is_some_and(|command| command.as_raw() != pid.as_raw_pid())
     }
 
     fn terminate(&mut self) {
-        let mut targets = processes();
+        let mut targets = self.processes();
         targets.retain(|pid| !self.terminated.contains(pid));
         for &pid in &targets {
-            if !self.is_spared(pid) {
+            if !self.is_deferred(pid) {
                 self.terminated.insert(pid);
                 tree::signal(&[pid], rustix::process::Signal::TERM);
             }
@@ -343,8 +437,4 @@ impl<'a> Driver<'a> {
         targets.retain(|pid| tree::is_stopped(pid.as_raw_pid().cast_unsigned()));
         tree::signal(&targets, rustix::process::Signal::CONT);
     }
-}
-
-fn processes() -> Vec<Pid> {
-    descendants::with_descendants(descendants::children())
 }

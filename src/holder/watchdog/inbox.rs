@@ -4,13 +4,16 @@ use core::time::Duration;
 use nix::sys::signal::Signal;
 use ringrift_client::api::Stage;
 use ringrift_client::session::CandidateReport;
+use rustix::process::getpid;
 use std::io;
 use std::os::fd::AsFd as _;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::driver::now;
 use super::signals::{self, SignalQueue};
+use super::terminations::{Sender, Terminations};
 use super::{Assignment, FromWatchdog, ToWatchdog};
 use crate::holder::addresses::Addresses;
 use crate::process::virtual_ip::AddressState;
@@ -19,16 +22,23 @@ use crate::system::json_lines::{LineReader, to_line};
 /// How long to wait for `lock` to forward the signals that it has received.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// See [`ToWatchdog::Signal`].
+pub(super) struct RelayedSignal {
+    pub(super) number: i32,
+    pub(super) is_broadcast: bool,
+    pub(super) sender: Sender,
+}
+
 /// The watchdog's inputs from `lock` and from the kernel.
 pub(super) struct Inbox {
     stream: UnixStream,
     lines: LineReader<ToWatchdog>,
     signals: SignalQueue,
-    /// Signals from `lock` that have yet to be forwarded, and whether each was broadcast.
-    pub(super) relayed: Vec<(i32, bool)>,
-    /// The first termination signal that `lock` or the watchdog has received. A SIGHUP gives way to
-    /// any other, because it may be forgotten.
-    pub(super) termination: Option<i32>,
+    /// Whether the command is a job, whose own signals do not interrupt it.
+    pub(super) is_job: bool,
+    /// Signals from `lock` that have yet to be forwarded.
+    pub(super) relayed: Vec<RelayedSignal>,
+    pub(super) terminations: Terminations,
     /// Whether the watchdog itself has received SIGTERM since the last tick.
     pub(super) has_received_sigterm: bool,
     /// The report that the session sends, if the lock is a service.
@@ -50,8 +60,9 @@ impl Inbox {
             stream: UnixStream::from_std(stream)?,
             lines: LineReader::default(),
             signals: SignalQueue::new(&signals::TERMINATION)?,
+            is_job: false,
             relayed: Vec::new(),
-            termination: None,
+            terminations: Terminations::default(),
             has_received_sigterm: false,
             published: None,
             next_report: None,
@@ -84,24 +95,21 @@ impl Inbox {
     pub(super) fn receive(&mut self) {
         self.read_messages();
         for received in self.signals.drain() {
-            if received.is_termination() {
-                self.record_termination(received.signal as i32);
+            if !received.is_termination() {
+                continue;
             }
-            self.has_received_sigterm |= received.signal == Signal::SIGTERM;
+
+            let sender =
+                if self.is_job { received.identify_sender(getpid()) } else { Sender::Outside };
+            if !self.terminations.is_from_job(sender, now()) {
+                self.terminations.record(received.signal as i32, sender, now());
+                self.has_received_sigterm |= received.signal == Signal::SIGTERM;
+            }
         }
     }
 
-    fn record_termination(&mut self, number: i32) {
-        self.forget_hangup();
-        self.termination.get_or_insert(number);
-    }
-
-    pub(super) fn forget_hangup(&mut self) {
-        self.termination.take_if(|number| *number == Signal::SIGHUP as i32);
-    }
-
-    pub(super) const fn is_terminating(&self) -> bool {
-        self.termination.is_some()
+    pub(super) fn is_terminating(&self) -> bool {
+        self.terminations.first().is_some()
     }
 
     /// Passes the state of the addresses to `lock`, and the report that `lock` derives to the session.
@@ -138,21 +146,25 @@ impl Inbox {
             match message {
                 ToWatchdog::Start(start) => assignment = Some(start),
                 ToWatchdog::Report(report) => self.next_report = Some(report),
-                ToWatchdog::Terminating(number) => self.record_termination(number),
-                ToWatchdog::Signal { number, broadcast } => self.relayed.push((number, broadcast)),
+                ToWatchdog::Terminating { number, sender } => {
+                    self.terminations.record(number, sender, now());
+                }
+                ToWatchdog::Signal { number, broadcast: is_broadcast, sender } => {
+                    self.relayed.push(RelayedSignal { number, is_broadcast, sender });
+                }
                 ToWatchdog::Flushed => self.is_flushed = true,
             }
         }
         assignment
     }
 
-    /// Waits until `termination` reflects every signal that `lock` has received so far.
+    /// Waits until `terminations` reflects every signal that `lock` has received so far.
     pub(super) async fn flush(&mut self) {
         self.is_flushed = false;
         self.send(&FromWatchdog::Flush);
         let reply = async {
             self.receive();
-            while self.is_open && !self.is_flushed && !self.is_terminating() {
+            while self.is_open && !self.is_flushed && !self.terminations.has_outside_signal() {
                 self.wait().await;
                 self.receive();
             }

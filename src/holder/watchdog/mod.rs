@@ -11,7 +11,8 @@
 //!    the job is suspended or killed.
 //! 2. The command is killed before the lock's deadline unless the lock is renewed.
 //! 3. The lock is not released while a process of the command exists, even one that cannot be
-//!    killed. After a minute, the renewals [report](crate::state::stuck_holder) such a process.
+//!    killed. After a minute, the renewals [report](crate::state::stuck_holder) such a process. The
+//!    only exception is the daemons of a job that has finished, which keep running as under cron.
 //! 4. Like a [reaper](crate::process::reaper), the watchdog has a name and arguments that
 //!    `pkill ringrift` does not match.
 //! 5. The lock's [addresses](super::addresses) are assigned before the command starts, and removed
@@ -24,6 +25,7 @@ mod launch;
 mod leftovers;
 pub mod signals;
 mod supervision;
+mod terminations;
 pub mod tree;
 mod warnings;
 
@@ -43,6 +45,7 @@ use tokio::time::{sleep, timeout};
 use self::driver::{Driver, now};
 use self::inbox::Inbox;
 pub(super) use self::supervision::STOP_GRACE;
+pub(super) use self::terminations::Sender;
 use self::warnings::Warnings;
 use super::addresses::Addresses;
 use crate::config::KillMode;
@@ -95,14 +98,15 @@ pub enum ToWatchdog {
     Start(Box<Assignment>),
     /// The candidate's report has changed.
     Report(CandidateReport),
-    /// `lock` has received this signal, which asks it to terminate. [`ToWatchdog::Signal`] follows.
-    Terminating(i32),
+    /// `lock` has received a signal that asks it to terminate. [`ToWatchdog::Signal`] follows.
+    Terminating { number: i32, sender: Sender },
     /// `lock` has received a signal.
     Signal {
         /// The signal's number.
         number: i32,
         /// Whether the signal was sent to the whole process group or service, not only to `lock`.
         broadcast: bool,
+        sender: Sender,
     },
     /// The reply to [`FromWatchdog::Flush`].
     Flushed,
@@ -205,6 +209,7 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
 
     let mut session = Session::resume(assignment.session.clone());
     let config = session.config().clone();
+    inbox.is_job = config.job.is_some();
     let mut warnings = Warnings::default();
     if let Some(report) = assignment.report.clone() {
         session.report_candidate(inbox.published.insert(watch::Sender::new(report)).subscribe());
@@ -319,7 +324,7 @@ async fn prepare(
         // A signal that was sent to the process group before the command joined it would otherwise
         // be lost.
         inbox.receive();
-        if let Some(number) = inbox.termination {
+        if let Some(number) = inbox.terminations.first() {
             let name = Signal::try_from(number).map_or("a signal", Signal::as_str);
             let status = descendants::exit_code(None, Some(number));
             return Err(not_started(status, &format!("received {name}")));

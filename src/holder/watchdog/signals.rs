@@ -3,10 +3,13 @@
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
+use rustix::process::Pid;
 use std::io;
 use tokio::io::unix::AsyncFd;
 use tokio::signal::unix::SignalKind;
 
+use super::terminations::Sender;
+use super::tree;
 use crate::process::signals::read_proc_sigset;
 
 /// The signals that ask a process to terminate.
@@ -19,6 +22,8 @@ pub struct ReceivedSignal {
     pub signal: Signal,
     /// Whether the kernel sent it, as it does for Ctrl-C.
     pub from_kernel: bool,
+    /// The process that sent it with `kill(2)`, unless that is outside this PID namespace.
+    pub from_process: Option<Pid>,
 }
 
 impl ReceivedSignal {
@@ -26,6 +31,18 @@ impl ReceivedSignal {
     #[must_use]
     pub fn is_termination(&self) -> bool {
         TERMINATION.contains(&self.signal)
+    }
+
+    /// Finds out whether it comes from the job under `watchdog`. Call this promptly, because the sender
+    /// may be about to exit. The signal itself does not show whether it was broadcast.
+    #[must_use]
+    pub fn identify_sender(&self, watchdog: Pid) -> Sender {
+        let Some(pid) = self.from_process else { return Sender::Outside };
+        match tree::descends_from(pid, watchdog) {
+            Some(true) => Sender::Job,
+            Some(false) => Sender::Outside,
+            None => Sender::Exited { pid: pid.as_raw_pid(), is_broadcast: false },
+        }
     }
 }
 
@@ -84,7 +101,12 @@ impl SignalQueue {
         while let Ok(Some(info)) = self.queue.get_ref().read_signal() {
             if let Ok(signal) = Signal::try_from(info.ssi_signo.cast_signed()) {
                 let from_kernel = info.ssi_code == nix::libc::SI_KERNEL;
-                received.push(ReceivedSignal { signal, from_kernel });
+                // The sender of any other kind of signal can state a PID of its choice.
+                let from_process = match info.ssi_code {
+                    nix::libc::SI_USER => Pid::from_raw(info.ssi_pid.cast_signed()),
+                    _ => None,
+                };
+                received.push(ReceivedSignal { signal, from_kernel, from_process });
             }
         }
         received

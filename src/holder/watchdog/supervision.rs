@@ -8,6 +8,8 @@
 //!
 //! 1. Every process gets SIGKILL before the lock's deadline, and at once if the lock is revoked.
 //! 2. The lock may be released only after [`Event::Gone`].
+//! 3. Only a job that has finished undisturbed, and still has its lock, [spares](Action::SpareDaemons)
+//!    any process.
 
 use core::time::Duration;
 use nix::sys::signal::{SigSet, Signal};
@@ -36,6 +38,9 @@ const WORK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The exit status of a command that has succeeded, but whose leftovers have not finished in time.
 /// timeout(1) uses it too.
 const TIMED_OUT: u8 = 124;
+
+/// The exit status of a process that has died of SIGKILL, and of a shell whose last command has.
+const KILLED: u8 = 137;
 
 /// How to wait for the unfinished work among the [leftovers](super::leftovers) of a command.
 #[derive(Clone, Copy, Debug)]
@@ -71,12 +76,18 @@ pub(super) enum Event {
     Interrupted,
     /// That exit was a failure, and the machine is shutting down.
     ShuttingDown,
-    /// Whether any leftover is unfinished work. It precedes each tick, and [`Event::Gone`], while
+    /// Which kinds of leftovers there are. It precedes each tick, and [`Event::Gone`], while
     /// [`Supervision::watches_leftovers`].
     Leftovers {
         has_work: bool,
+        has_sleeps: bool,
     },
-    /// No process of the command is left.
+    /// Some of the unfinished work has exited with this status, which is not 0.
+    WorkFailed {
+        status: u8,
+        is_shutting_down: bool,
+    },
+    /// No process of the command is left, other than spared daemons.
     Gone,
     /// Acts on the state of the lock, and on the deadlines that have passed.
     Tick,
@@ -92,6 +103,12 @@ pub(super) enum Action {
     ResetTerminated,
     /// Send SIGKILL to every process.
     Kill,
+    /// Send SIGKILL to each `sleep` whose shell is gone.
+    KillSleeps,
+    /// Leave the daemons running. From now on, they do not count as processes of the command.
+    SpareDaemons,
+    /// Warn that the run has failed, because unfinished work has died of SIGKILL.
+    ReportKilledWork,
     /// Say that the lock is kept for unfinished work.
     ReportWait,
     /// Warn that this work is about to be stopped, because the wait has reached its limit.
@@ -199,9 +216,14 @@ impl Exit {
 /// The deadlines of the wait for unfinished work.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
+    /// The end of the grace period after the command's exit. Until then, the helpers that the command
+    /// has stopped on its way out may still be dying.
+    grace_ends_at: Duration,
     ends_at: Duration,
     /// `None` once the wait has been reported.
     report_at: Option<Duration>,
+    /// Whether the daemons keep running after the wait.
+    spares_daemons: bool,
 }
 
 #[derive(Debug)]
@@ -280,13 +302,13 @@ impl Supervision {
                     exit.was_interrupted = true;
                 }
             }
-            Event::ShuttingDown => {
-                self.end_wait(now);
-                if let Some(exit) = &mut self.exit {
-                    exit.is_due_to_shutdown = true;
-                }
+            Event::ShuttingDown => self.on_shutdown(now),
+            Event::Leftovers { has_work, has_sleeps } => {
+                self.on_leftovers(now, has_work, has_sleeps);
             }
-            Event::Leftovers { has_work } => self.on_leftovers(now, has_work),
+            Event::WorkFailed { status, is_shutting_down } => {
+                self.on_work_failed(now, status, is_shutting_down);
+            }
             Event::Gone => self.actions.push(Action::Release(self.ending(now))),
             Event::Tick => {
                 self.resume_if_renewed(now);
@@ -317,6 +339,11 @@ impl Supervision {
     /// Returns whether the lock is kept for the unfinished work of a command that has exited.
     pub(super) fn is_awaiting_work(&self) -> bool {
         self.stage == Stage::AwaitingWork
+    }
+
+    /// Returns whether the command has failed, although the watchdog has passed no signal to it.
+    pub(super) fn has_failed_unsignalled(&self) -> bool {
+        self.forwarded == SigSet::empty() && self.exit.as_ref().is_some_and(|exit| exit.status != 0)
     }
 
     /// Returns when the processes get SIGKILL, unless an event changes that.
@@ -477,10 +504,42 @@ impl Supervision {
         }
 
         let Linger { limit, report_after } = self.linger;
-        Some(Wait { ends_at: now.saturating_add(limit), report_at: Some(now + report_after) })
+        Some(Wait {
+            grace_ends_at: now + self.grant.grace,
+            ends_at: now.saturating_add(limit),
+            report_at: Some(now + report_after),
+            spares_daemons: self.is_job,
+        })
     }
 
-    fn on_leftovers(&mut self, now: Duration, has_work: bool) {
+    fn on_shutdown(&mut self, now: Duration) {
+        self.end_wait(now);
+        if let Some(exit) = &mut self.exit {
+            exit.is_due_to_shutdown = true;
+        }
+    }
+
+    /// As under flock(1), the status of background work is normally ignored: scripts stop their own
+    /// helpers with SIGTERM, and those may take long to exit.
+    fn on_work_failed(&mut self, now: Duration, status: u8, is_shutting_down: bool) {
+        let (Some(exit), Some(wait)) = (&mut self.exit, &mut self.wait) else { return };
+        if is_shutting_down {
+            exit.fail_with(status);
+            self.on_shutdown(now);
+        } else if status == KILLED && now >= wait.grace_ends_at {
+            // This is how a run is cancelled once its command has exited.
+            exit.fail_with(status);
+            wait.spares_daemons = false;
+            self.actions.push(Action::ReportKilledWork);
+        }
+    }
+
+    fn on_leftovers(&mut self, now: Duration, has_work: bool, has_sleeps: bool) {
+        // This cannot wait for the work to end, because that may be a logger whose pipe a `sleep` holds.
+        if has_sleeps && self.wait.is_some_and(|wait| now >= wait.grace_ends_at) {
+            self.actions.push(Action::KillSleeps);
+        }
+
         match self.stage {
             Stage::GracePeriod { .. } if has_work && self.wait.is_some() => {
                 self.stage = Stage::AwaitingWork;
@@ -565,6 +624,9 @@ impl Supervision {
             }
             Stage::GracePeriod { until } if is_expiring || now >= until => {
                 if self.has_exited_unasked() {
+                    if !is_expiring && self.wait.is_some_and(|wait| wait.spares_daemons) {
+                        self.actions.extend([Action::KillSleeps, Action::SpareDaemons]);
+                    }
                     self.actions.push(Action::ReportLeftovers);
                 }
                 let kill_at = until.max(now) + self.grant.grace;

@@ -1,11 +1,11 @@
-//! Signals the processes of a command one by one.
+//! Inspects the processes of a command, and signals them one by one.
 //!
 //! The command shares its process group with `lock` and the rest of the pipeline, so that group
 //! must not be signalled.
 
 use procfs::process::{Process, Stat};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use rustix::process::{Pid, Signal, getuid, kill_process, test_kill_process};
 use std::fs;
 
 /// Sends a signal to each process that still exists and may be signalled.
@@ -30,8 +30,47 @@ pub fn is_stopped(pid: u32) -> bool {
 
 /// Returns the process that has created the session of `pid`. It may have exited since.
 #[must_use]
-pub fn session_leader(pid: Pid) -> Option<Pid> {
-    Pid::from_raw(stat(pid.as_raw_pid())?.session)
+pub fn session(pid: Pid) -> Option<Pid> {
+    // Unlike /proc, this is not affected by `hidepid`. It returns 0 for a session that was created
+    // outside this PID namespace, which rustix does not expect.
+    let session = nix::unistd::getsid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid())));
+    Pid::from_raw(session.ok()?.as_raw())
+}
+
+/// Returns the name of a process, unless `hidepid` hides it.
+#[must_use]
+pub fn name(pid: Pid) -> Option<String> {
+    Some(stat(pid.as_raw_pid())?.comm)
+}
+
+/// Returns whether a process has the same real user as this one.
+#[must_use]
+pub fn is_own_user(pid: Pid) -> bool {
+    match Process::new(pid.as_raw_pid()).and_then(|process| process.status()) {
+        Ok(status) => status.ruid == getuid().as_raw(),
+        // `hidepid` hides a process that is not dumpable, such as `ssh-agent`, even from its own user.
+        Err(_) => !is_protected(pid),
+    }
+}
+
+/// Returns whether a process descends from `ancestor`, or `None` if it no longer exists.
+#[must_use]
+pub fn descends_from(pid: Pid, ancestor: Pid) -> Option<bool> {
+    loop {
+        let Some(process) = stat(pid.as_raw_pid()) else {
+            let is_hidden = test_kill_process(pid) != Err(Errno::SRCH);
+            return is_hidden.then_some(false);
+        };
+        let Some(parent) = Pid::from_raw(process.ppid) else { return Some(false) };
+        if parent == ancestor {
+            return Some(true);
+        }
+
+        // If the parent has just been reaped, the process has a new one.
+        if let Some(is_descendant) = descends_from(parent, ancestor) {
+            return Some(is_descendant);
+        }
+    }
 }
 
 /// Returns whether a process has left the watchdog's control group, for example through `su -` or
@@ -56,8 +95,8 @@ pub fn describe(processes: &[Pid]) -> String {
 
     let mut listed = Vec::new();
     for pid in processes.iter().take(MAX_LISTED) {
-        listed.push(match stat(pid.as_raw_pid()) {
-            Some(stat) => format!("pid {pid} ({})", stat.comm),
+        listed.push(match name(*pid) {
+            Some(name) => format!("pid {pid} ({name})"),
             None => format!("pid {pid}"),
         });
     }

@@ -63,15 +63,14 @@ impl Place {
     /// Returns `None` if that depends on whether its node has led since.
     const fn keeps_daemons(self) -> Option<bool> {
         match self {
-            Self::HealthCommand | Self::LockHealth | Self::Notify => Some(true),
+            Self::HealthCommand | Self::LockHealth | Self::Notify | Self::Once => Some(true),
             Self::OnLeaderChange => None,
             Self::Exec
             | Self::OnGain
             | Self::OnLose
             | Self::Lock
             | Self::CommandHealth
-            | Self::Claim
-            | Self::Once => Some(false),
+            | Self::Claim => Some(false),
         }
     }
 }
@@ -84,7 +83,7 @@ impl Misbehaviour {
         match self {
             Self::LeavesChild => "(sleep 0.05 &)",
             Self::LeavesDaemon => "(setsid sleep 600 >/dev/null 2>&1 & echo $! >>daemons)",
-            Self::IgnoresSigterm if goes_on => "trap '' TERM; sleep 600 &",
+            Self::IgnoresSigterm if goes_on => "trap '' TERM; (sleep 600; :) &",
             Self::IgnoresSigterm => "trap '' TERM; sleep 600",
             Self::SlowToDisappear | Self::CannotDisappear if goes_on => "cat device & sleep 0.5",
             Self::SlowToDisappear | Self::CannotDisappear => "cat device",

@@ -3,8 +3,9 @@ use ringrift_proto::rng::Rng;
 use serde_json::json;
 
 use super::Action::{
-    Abandon, Forward, Kill, Release, ReportKill, ReportLeftovers, ReportStuck, ReportSurvivors,
-    ReportTimeout, ReportWait, ResetTerminated, Terminate,
+    Abandon, Forward, Kill, KillSleeps, Release, ReportKill, ReportKilledWork, ReportLeftovers,
+    ReportStuck, ReportSurvivors, ReportTimeout, ReportWait, ResetTerminated, SpareDaemons,
+    Terminate,
 };
 use super::*;
 
@@ -135,8 +136,8 @@ fn leftover_processes_get_two_grace_periods() {
     assert_run(start(false), steps);
 }
 
-const WORK: Event = Event::Leftovers { has_work: true };
-const NO_WORK: Event = Event::Leftovers { has_work: false };
+const WORK: Event = Event::Leftovers { has_work: true, has_sleeps: false };
+const NO_WORK: Event = Event::Leftovers { has_work: false, has_sleeps: false };
 
 /// Returns the supervision of a command that has exited at 1 s, and may linger for a minute.
 fn with_unfinished_work(is_job: bool, status: u8) -> Supervision {
@@ -147,20 +148,83 @@ fn with_unfinished_work(is_job: bool, status: u8) -> Supervision {
     supervision
 }
 
+const SPARE_DAEMONS: &[Action] = &[KillSleeps, SpareDaemons, ReportLeftovers, Terminate];
+const STOP_DAEMONS: &[Action] = &[ReportLeftovers, Terminate];
+
+fn work_failed(status: u8) -> Event {
+    Event::WorkFailed { status, is_shutting_down: false }
+}
+
 #[test]
-fn daemons_are_stopped_only_after_the_unfinished_work() {
-    for (is_job, status) in [(true, 0), (true, 3), (false, 0)] {
+fn after_the_work_a_job_spares_its_daemons_and_a_lock_stops_them() {
+    for (is_job, status, actions) in
+        [(true, 0, SPARE_DAEMONS), (true, 3, SPARE_DAEMONS), (false, 0, STOP_DAEMONS)]
+    {
         let steps: &[(_, _, &[_])] = &[
             (5_999, WORK, &[]),
             (6_000, WORK, &[ReportWait]),
             (30_000, renewal(30_000, false), &[]),
             (31_000, NO_WORK, &[]),
             (32_999, NO_WORK, &[]),
-            (33_000, NO_WORK, &[ReportLeftovers, Terminate]),
+            (33_000, NO_WORK, actions),
             (33_001, Event::Gone, &[Release(Ending::Exited(status))]),
         ];
         assert_run(with_unfinished_work(is_job, status), steps);
     }
+}
+
+#[test]
+fn job_stops_its_daemons_without_a_wait_or_if_its_lock_is_expiring() {
+    let steps: &[(_, _, &[_])] = &[(1_000, Event::Exited(0), &[]), (3_000, NO_WORK, STOP_DAEMONS)];
+    assert_run(start(true), steps);
+
+    let steps: &[(_, _, &[_])] =
+        &[(12_000, Event::Exited(0), &[]), (12_900, NO_WORK, STOP_DAEMONS)];
+    assert_run(start_with_linger(true, ms(60_000)), steps);
+}
+
+#[test]
+fn sleeps_are_killed_after_the_grace_period_while_the_wait_goes_on() {
+    let logger_and_sleep = || Event::Leftovers { has_work: true, has_sleeps: true };
+    let steps: &[(_, _, &[_])] = &[
+        (2_999, logger_and_sleep(), &[]),
+        (3_000, logger_and_sleep(), &[KillSleeps]),
+        (3_001, WORK, &[]),
+        (3_002, NO_WORK, &[]),
+        (3_002, Event::Gone, &[Release(Ending::Exited(0))]),
+    ];
+    assert_run(with_unfinished_work(true, 0), steps);
+}
+
+#[test]
+fn only_sigkill_after_the_grace_period_fails_the_run() {
+    let ignored: &[(_, _, &[_])] = &[
+        (2_999, work_failed(KILLED), &[]),
+        (3_000, work_failed(143), &[]),
+        (3_000, work_failed(1), &[]),
+        (3_000, NO_WORK, &[]),
+        (5_000, NO_WORK, SPARE_DAEMONS),
+        (5_000, Event::Gone, &[Release(Ending::Exited(0))]),
+    ];
+    let killed: &[(_, _, &[_])] = &[
+        (3_000, work_failed(KILLED), &[ReportKilledWork]),
+        (3_000, NO_WORK, &[]),
+        (5_000, NO_WORK, STOP_DAEMONS),
+        (5_001, Event::Gone, &[Release(Ending::Exited(KILLED))]),
+    ];
+    for steps in [ignored, killed] {
+        assert_run(with_unfinished_work(true, 0), steps);
+    }
+}
+
+#[test]
+fn work_that_fails_during_a_shutdown_is_not_a_finished_run() {
+    let steps: &[(_, _, &[_])] = &[
+        (2_000, Event::WorkFailed { status: 1, is_shutting_down: true }, &[]),
+        (4_000, Event::Tick, STOP_DAEMONS),
+        (4_001, Event::Gone, &[Release(Ending::FailedAtShutdown(1))]),
+    ];
+    assert_run(with_unfinished_work(true, 0), steps);
 }
 
 #[test]
@@ -406,7 +470,10 @@ impl World {
                 Event::Exited(0)
             }
             54 => Event::UnitTerminated,
-            55..75 if self.has_exited => Event::Leftovers { has_work: self.rng.below(8) > 0 },
+            55..75 if self.has_exited => {
+                Event::Leftovers { has_work: self.rng.below(8) > 0, has_sleeps: flag }
+            }
+            75 if self.has_exited => Event::WorkFailed { status: KILLED, is_shutting_down: flag },
             50..54 if self.has_exited => {
                 self.is_gone = true;
                 Event::Gone
@@ -419,7 +486,8 @@ impl World {
 /// Runs one random history, in which time passes only as far as the supervision allows. Returns the
 /// last action, and whether the command was killed.
 fn run_random(seed: u64) -> (Action, bool) {
-    let mut supervision = start_with_linger(seed.is_multiple_of(2), ms(seed % 3 * 4_000));
+    let is_job = seed.is_multiple_of(2);
+    let mut supervision = start_with_linger(is_job, ms(seed % 3 * 4_000));
     let mut world = World {
         rng: Rng::new(seed),
         now: Duration::ZERO,
@@ -451,8 +519,12 @@ fn run_random(seed: u64) -> (Action, bool) {
                     assert!(is_killed && !is_kill_reported, "seed {seed}: untimely report");
                     is_kill_reported = true;
                 }
-                Forward(_) | ResetTerminated | ReportSurvivors | ReportStuck | ReportWait
-                | ReportTimeout | ReportLeftovers => {}
+                SpareDaemons => {
+                    let has_lock = world.now < world.deadline;
+                    assert!(is_job && world.has_exited && has_lock && !is_killed, "seed {seed}");
+                }
+                KillSleeps | ReportKilledWork | Forward(_) | ResetTerminated | ReportSurvivors
+                | ReportStuck | ReportWait | ReportTimeout | ReportLeftovers => {}
             }
         }
         assert!(!world.is_gone, "seed {seed}: not released");

@@ -59,6 +59,40 @@ fn killing_the_command_cancels_the_run() {
 }
 
 #[test]
+fn signal_from_the_job_itself_does_not_interrupt_it() {
+    let machine = Machine::new();
+    for (name, script, command, status) in [
+        ("dies", "trap 'kill 0' EXIT", "bash job", 143_u8),
+        ("survives", "trap 'trap \"\" TERM; kill 0' EXIT", "bash job", 0),
+        ("goes-on", "trap '' TERM; kill 0; sleep 0.2", "bash job", 0),
+        ("parent", "kill $PPID; sleep 0.2", "bash job", 0),
+        ("wrapped", "trap 'kill 0' EXIT", "sh -c 'bash job; exit $?'", 143),
+    ] {
+        machine.write("job", script);
+        let (actual, _, log) = machine.run(&format!("exec $P once {name} -- {command}"));
+        assert_eq!(actual, i32::from(status), "{name}: {log}");
+        assert_eq!(machine.outcome(name), ("finished".to_owned(), Some(status.into())), "{name}");
+    }
+}
+
+#[test]
+fn outside_signal_interrupts_a_job_that_also_signals_its_group() {
+    let machine = Machine::new();
+    let respond = "trap \"\" TERM; kill 0; exit 0";
+    machine
+        .write("job", &format!("trap '' TERM; kill 0; sleep 0.2; trap '{respond}' TERM; {IDLE}"));
+    // The external `kill` may be gone before `once` can look at it.
+    for (name, kill) in [("direct", "kill "), ("group", "kill -- -"), ("brief", "env kill -- -")] {
+        machine.remove(&["up"]);
+        let once = machine.hold(&format!("once {name}"), "exec bash job");
+        machine.wait_for_detached_watchdog();
+        assert_eq!(machine.run(&format!("{kill}{}", once.pid())).0, 0);
+        finish(once);
+        assert_eq!(machine.outcome(name), ("interrupted".to_owned(), Some(0)), "{name}");
+    }
+}
+
+#[test]
 fn capped_window_is_reported() {
     let machine = Machine::new();
     assert_eq!(machine.run("$P once --within 49d a -- true"), (0, String::new(), String::new()));

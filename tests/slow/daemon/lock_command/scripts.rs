@@ -31,7 +31,7 @@ const SCRIPTS: [(&str, &str); 15] = [
     ("nohup", "nohup bash -c 'dump | slowly >copy' >/dev/null 2>&1 &"),
     ("chain", "(sleep 3; (sleep 3; dump >copy) &) &"),
     ("timeout", "timeout 60 bash -c 'dump | slowly >copy' &"),
-    ("su", "su -s /bin/sh -c '(sleep 5; seq 20000 >copy) &' root"),
+    ("su", "su -s /bin/sh -c '(sleep 5; seq 20000) &' nobody >copy"),
     ("jump", r#"dump | slowly | ssh -J jump target "cat >$PWD/copy" &"#),
     (
         "tunnel",
@@ -110,7 +110,7 @@ fn scripts_leave_the_same_files_as_under_flock() {
 
     let data: String = (1..=20_000).map(|number| format!("{number}\n")).collect();
     for (name, mut flock, once) in runs {
-        // Nothing of the job is left at this point, so its files are final.
+        // None of the job's work is left at this point, so its files are final.
         let (status, out, log) = finish(once);
         let files = read_files(&machine.dir.join(format!("once-{name}")));
         assert!(files.get("copy") == Some(&data), "{name}: the copy is incomplete: {log}");

@@ -1,0 +1,90 @@
+//! Finds out what systemd does to the processes that a service leaves behind.
+
+use core::time::Duration;
+use std::process::Command;
+use std::{env, fs};
+
+use super::query::output_within;
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns whether the processes that `main` leaves in its unit or container get SIGKILL when it
+/// exits, without a SIGTERM first. This blocks for up to a second.
+pub(crate) fn kills_leftovers_of(main: u32) -> bool {
+    // The kernel kills the rest of a PID namespace with its first process.
+    if main == 1 {
+        return true;
+    }
+
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let Some((manager, unit)) = find_service(&groups) else { return false };
+
+    let mut show = Command::new("systemctl");
+    show.args([manager, "show", "--property=Type,MainPID,RemainAfterExit,KillMode,KillSignal"]);
+    match output_within(show.args(["--", unit]), TIMEOUT) {
+        Some(properties) if !properties.is_empty() => kills_without_sigterm(&properties, main),
+        // Most services end with their main process, so a SIGTERM can only help.
+        _ => env::var("SYSTEMD_EXEC_PID") == Ok(main.to_string()),
+    }
+}
+
+/// Returns the option of `systemctl` that selects the manager, and the service, from the contents of
+/// `/proc/self/cgroup`.
+fn find_service(groups: &str) -> Option<(&'static str, &str)> {
+    let is_unit = |name: &&str| name.ends_with(".service") || name.ends_with(".scope");
+    let group =
+        groups.lines().find(|line| line.contains("name=systemd:") || line.starts_with("0:"));
+    let unit = group?.rsplit('/').find(is_unit)?;
+    let manager = if group?.contains("/user@") { "--user" } else { "--system" };
+    unit.ends_with(".service").then_some((manager, unit))
+}
+
+fn kills_without_sigterm(properties: &str, main: u32) -> bool {
+    let has = |property: &str| properties.lines().any(|line| line == property);
+
+    // Any other service, such as a scheduler, outlives the job.
+    let ends_soon = has("Type=oneshot") || has(&format!("MainPID={main}"));
+    let sends_only_sigkill =
+        has("KillMode=mixed") || (has("KillMode=control-group") && has("KillSignal=9"));
+    ends_soon && has("RemainAfterExit=no") && sends_only_sigkill
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn service_is_the_innermost_unit() {
+        let user = "0::/user.slice/user-1000.slice/user@1000.service/app.slice";
+        for (groups, expected) in [
+            ("0::/system.slice/cron.service\n", Some(("--system", "cron.service"))),
+            ("0::/system.slice/job.service/payload\n", Some(("--system", "job.service"))),
+            ("2:cpu:/\n1:name=systemd:/a.service\n0::/\n", Some(("--system", "a.service"))),
+            (&format!("{user}/job.service\n"), Some(("--user", "job.service"))),
+            (&format!("{user}/terminal.scope\n"), None),
+            ("0::/\n", None),
+        ] {
+            assert_eq!(find_service(groups), expected, "{groups}");
+        }
+    }
+
+    #[test]
+    fn only_a_unit_that_ends_with_the_job_kills_its_leftovers() {
+        for (properties, expected) in [
+            ("Type=oneshot MainPID=7 RemainAfterExit=no KillMode=mixed", true),
+            ("Type=oneshot MainPID=3 RemainAfterExit=no KillMode=mixed", true),
+            ("Type=simple MainPID=7 RemainAfterExit=no KillMode=mixed", true),
+            ("Type=simple MainPID=7 RemainAfterExit=no KillMode=control-group KillSignal=9", true),
+            (
+                "Type=simple MainPID=7 RemainAfterExit=no KillMode=control-group KillSignal=15",
+                false,
+            ),
+            ("Type=simple MainPID=3 RemainAfterExit=no KillMode=mixed", false),
+            ("Type=oneshot MainPID=7 RemainAfterExit=yes KillMode=mixed", false),
+            ("Type=oneshot MainPID=7 RemainAfterExit=no KillMode=process", false),
+        ] {
+            let lines = properties.replace(' ', "\n");
+            assert_eq!(kills_without_sigterm(&lines, 7), expected, "{properties}");
+        }
+    }
+}
