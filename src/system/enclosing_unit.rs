@@ -17,7 +17,7 @@ pub(crate) fn kills_leftovers_of(main: u32) -> bool {
     }
 
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let Some((manager, unit)) = find_service(&groups) else { return false };
+    let Some((manager, unit)) = groups.lines().find_map(find_service) else { return false };
 
     let mut show = Command::new("systemctl");
     show.args([manager, "show", "--property=Type,MainPID,RemainAfterExit,KillMode,KillSignal"]);
@@ -28,14 +28,17 @@ pub(crate) fn kills_leftovers_of(main: u32) -> bool {
     }
 }
 
-/// Returns the option of `systemctl` that selects the manager, and the service, from the contents of
-/// `/proc/self/cgroup`.
-fn find_service(groups: &str) -> Option<(&'static str, &str)> {
-    let is_unit = |name: &&str| name.ends_with(".service") || name.ends_with(".scope");
-    let group =
-        groups.lines().find(|line| line.contains("name=systemd:") || line.starts_with("0:"));
-    let unit = group?.rsplit('/').find(is_unit)?;
-    let manager = if group?.contains("/user@") { "--user" } else { "--system" };
+/// Returns the option of `systemctl` that selects the manager, and the service, from a line of
+/// `/proc/self/cgroup`. With cgroups version 1, only some of the lines name a unit.
+fn find_service(group: &str) -> Option<(&'static str, &str)> {
+    let unit =
+        group.rsplit('/').find(|name| name.ends_with(".service") || name.ends_with(".scope"))?;
+    // A controller that is not delegated shows only the unit of the user's manager.
+    if unit.starts_with("user@") {
+        return None;
+    }
+
+    let manager = if group.contains("/user@") { "--user" } else { "--system" };
     unit.ends_with(".service").then_some((manager, unit))
 }
 
@@ -56,15 +59,15 @@ mod tests {
     #[test]
     fn service_is_the_innermost_unit() {
         let user = "0::/user.slice/user-1000.slice/user@1000.service/app.slice";
-        for (groups, expected) in [
-            ("0::/system.slice/cron.service\n", Some(("--system", "cron.service"))),
-            ("0::/system.slice/job.service/payload\n", Some(("--system", "job.service"))),
-            ("2:cpu:/\n1:name=systemd:/a.service\n0::/\n", Some(("--system", "a.service"))),
-            (&format!("{user}/job.service\n"), Some(("--user", "job.service"))),
-            (&format!("{user}/terminal.scope\n"), None),
-            ("0::/\n", None),
+        for (group, expected) in [
+            ("0::/system.slice/cron.service", Some(("--system", "cron.service"))),
+            ("0::/system.slice/job.service/payload", Some(("--system", "job.service"))),
+            ("2:cpu:/user.slice/user-1000.slice/user@1000.service", None),
+            (&format!("{user}/job.service"), Some(("--user", "job.service"))),
+            (&format!("{user}/terminal.scope"), None),
+            ("0::/", None),
         ] {
-            assert_eq!(find_service(groups), expected, "{groups}");
+            assert_eq!(find_service(group), expected, "{group}");
         }
     }
 
