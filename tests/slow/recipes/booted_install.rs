@@ -120,6 +120,18 @@ fn install_changes_only_its_own_units() {
     assert_ne!(property("MainPID"), pid);
     assert_eq!([property("Nice"), property("TimeoutStopUSec")], ["7", "1min 20s"]);
 
+    // The installed binary is from a release that lacks an option.
+    let pid = property("MainPID");
+    a.run("mv /usr/local/bin/ringrift-p2p /usr/local/bin/current");
+    a.install(
+        "ringrift-p2p",
+        r#"case "$*" in *--linger*) echo 'error: unknown' >&2; exit 64; esac"#,
+    );
+    a.assert_fails(&install("app --linger 1m"), "rejects this command line (unknown)");
+    a.run("mv /usr/local/bin/current /usr/local/bin/ringrift-p2p");
+    a.run(&format!("! grep -r -e --linger {UNITS}/ringrift-lock@app.service.d"));
+    assert_eq!(property("MainPID"), pid);
+
     let removed = a.run("ringrift-p2p setup --remove");
     assert!(removed.contains("stop and remove ringrift-lock@app.service"), "{removed}");
     assert_eq!(

@@ -96,6 +96,18 @@ fn failed_job_runs_once_and_is_reported_on_every_machine() {
     }
 }
 
+#[test(part = "systemd")]
+fn timer_job_lets_its_daemon_save_before_systemd_kills_it() {
+    let pair = Pair::boot();
+    let [a, _] = &pair.machines;
+    a.install("server", "trap 'touch /tmp/saved; exit' TERM; while :; do sleep 0.1; done");
+    a.install("nightly", "setsid server &");
+    a.run(&elapsing_soon(&recipe("systemd timer", "sh")));
+
+    wait_succeeded(a, "nightly");
+    a.run("[ -e /tmp/saved ]");
+}
+
 #[test(part = "recipes")]
 fn library_upgrade_does_not_restart_the_timer_job() {
     const UPGRADE: &str = "libc=$(realpath /lib/$(uname -m)-linux-gnu/libc.so.6)

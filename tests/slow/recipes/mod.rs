@@ -7,6 +7,7 @@ mod booted_guides;
 mod booted_install;
 mod booted_jobs;
 mod booted_keepalived;
+mod booted_leftovers;
 mod booted_mounts;
 mod booted_services;
 mod booted_stops;

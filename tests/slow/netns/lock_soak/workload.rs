@@ -160,11 +160,18 @@ impl Workload {
         let seconds = format!("{:.2}", hold.as_secs_f64());
         let status = pick(&mut self.rng, &["0", "0", "3"]);
         command.args([&id.to_string(), &client.machine.to_string(), &seconds, status, on_term]);
+        let leftover = match ttl {
+            _ if client.occasion.is_some() => pick(&mut self.rng, &["none", "work"]),
+            // A daemon keeps the lock for the grace period, which must leave time for the handover.
+            Some(..=4) => pick(&mut self.rng, &["none", "daemon"]),
+            _ => "none",
+        };
+        command.arg(leftover);
         command.process_group(0);
 
         let Client { name, machine, occasion, .. } = client;
         history.note(format_args!(
-            "invoke {id} {name} on {machine}: occasion {occasion:?}, TTL {ttl:?}, {seconds} s, {on_term} on SIGTERM"
+            "invoke {id} {name} on {machine}: occasion {occasion:?}, TTL {ttl:?}, {seconds} s, {on_term} on SIGTERM, leaves {leftover}"
         ));
         let has_default_ttl = ttl.is_none();
         let ttl_secs = f64::from(ttl.unwrap_or(LONGEST_DEFAULT_TTL_SECS));
