@@ -294,16 +294,18 @@ fn third_voter_stays_if_the_quorum_needs_it() {
 #[test]
 fn replacement_of_the_leader_waits_for_the_second_voter() {
     // With about one seed in a hundred, the returning voter's acknowledgement overtakes its
-    // reachability row, and the leader withdraws the change.
-    let mut sim = start_cluster_with(Options { seed: 2, observers: 1, ..Options::quiet(2) });
-    let (old, new) = (sim.hosts[0].id, sim.hosts[2].id);
-    sim.crash(1, CrashKind::Killed);
-    request_change(&mut sim, VoterChange::Replace { old, new });
-    sim.assert_holds(10 * SECOND, "the command waits", |world| world.last_reply.is_none());
+    // reachability row.
+    for seed in 0..400 {
+        let mut sim = start_cluster_with(Options { seed, observers: 1, ..Options::quiet(2) });
+        let (old, new) = (sim.hosts[0].id, sim.hosts[2].id);
+        sim.crash(1, CrashKind::Killed);
+        request_change(&mut sim, VoterChange::Replace { old, new });
+        sim.assert_holds(10 * SECOND, "the command waits", |world| world.last_reply.is_none());
 
-    sim.start(1);
-    sim.wait_until(10 * SECOND, "the command ends", |world| world.last_reply.is_some());
-    sim.wait_until(10 * SECOND, "the leader is replaced", |world| are_voters(world, &[1, 2]));
+        sim.start(1);
+        sim.wait_until(10 * SECOND, "the command ends", |world| world.last_reply.is_some());
+        sim.wait_until(10 * SECOND, "the leader is replaced", |world| are_voters(world, &[1, 2]));
+    }
 }
 
 /// Without the dead voter, the successor cannot remove the former leader.
