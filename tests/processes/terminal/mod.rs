@@ -10,6 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::thread;
 
+use support::process::Process;
+use support::wait_for;
+
 fn test_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/terminal")
 }
@@ -196,21 +199,19 @@ fn follow_misses_no_event() {
 
 #[test]
 fn watch_repeats_and_reports_errors() {
-    let mut child =
-        command(&["status", "--watch=0.1"], serve()).stdout(Stdio::piped()).spawn().unwrap();
-    let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let headers = lines.map_while(Result::ok).filter(|line| line.starts_with("this node ")).take(3);
-    assert_eq!(headers.count(), 3);
-    child.kill().and_then(|()| child.wait()).unwrap();
-    // A port on which nothing is listening.
-    let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let mut child =
-        command(&["status", "-w=0.1"], closed_port).stdout(Stdio::piped()).spawn().unwrap();
-    let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let errors =
-        lines.map_while(Result::ok).filter(|line| line.contains("no node is listening")).take(2);
-    assert_eq!(errors.count(), 2);
-    child.kill().and_then(|()| child.wait()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    // No test listens on this port, whereas a port that was just freed may be taken again.
+    let closed_port = SocketAddr::from(([127, 0, 0, 1], 1));
+    for (option, address, expected) in
+        [("--watch=0.1", serve(), "this node "), ("-w=0.1", closed_port, "no node is listening")]
+    {
+        let watch =
+            Process::start(command(&["status", option], address), directory.path(), "watch");
+        wait_for(expected, || {
+            let repeats = watch.out().lines().filter(|line| line.contains(expected)).count();
+            (repeats >= 3).then_some(())
+        });
+    }
 }
 
 /// Uses `script` to run the command on a pseudo-terminal, against a server that responds late.
