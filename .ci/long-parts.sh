@@ -115,12 +115,9 @@ part_long_sweep() {
   run_tests cargo test --profile sweep --test model -- --ignored exhaustive
 }
 
-# The codec and the core election and membership state under Miri, if the nightly toolchain has it.
+# The codec and the core election and membership state under Miri.
 part_miri() {
-  if ! cargo +nightly miri --version >/dev/null 2>&1; then
-    say 'no nightly toolchain with Miri: NOT CHECKED for undefined behaviour'
-    return
-  fi
+  need miri
   # Miri is slow, so property tests run few cases, and the tests that damage every byte of every sample are skipped.
   local miri=(env MIRIFLAGS=-Zmiri-disable-isolation PROPTEST_CASES=4 cargo +nightly miri test)
   run_tests "${miri[@]}" -p ringrift-wire -- --skip non_minimal_integers --skip bit_flip --skip every_truncation

@@ -56,6 +56,12 @@ provide_go() {
   fi
 }
 
+provide_miri() {
+  cargo +nightly miri --version >/dev/null 2>&1 && return
+  rustup run nightly true 2>/dev/null || run rustup toolchain install nightly --profile minimal
+  run rustup component add --toolchain nightly miri rust-src
+}
+
 provide_tailnet_binaries() {
   need go
   run tests/tailnet/build --lint
