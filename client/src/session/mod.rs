@@ -31,7 +31,7 @@ pub use release::{Outcome, RELEASE_TIMEOUT, Report};
 pub use renew::Status;
 use service::Reporter;
 pub use service::{CandidateReport, Condition, MAX_ADDRESSES, Service};
-pub use timing::{FAILOVER, KILL_MARGIN};
+pub use timing::{FAILOVER, KILL_MARGIN, renewal_interval};
 
 const MIN_TTL: Duration = Duration::from_secs(2);
 const MAX_TTL: Duration = Duration::from_secs(3_600);
@@ -255,8 +255,7 @@ impl Session {
     /// Sends the latest value of `report` with each request from now on. A change of the health, the
     /// penalty or the unreachable addresses is sent immediately.
     ///
-    /// [`Session::report`], [`Session::report_unreachable`] and [`Session::report_claim`] each
-    /// override their part of it.
+    /// [`Session::report`] and [`Session::report_unreachable`] each override their part of it.
     pub fn report_candidate(&mut self, report: watch::Receiver<CandidateReport>) {
         self.reporter.follow_candidate(report);
     }
@@ -275,11 +274,6 @@ impl Session {
     /// Asks for the default TTL of a virtual IP, even if the service has none.
     pub const fn request_short_ttl(&mut self) {
         self.reporter.short_ttl = true;
-    }
-
-    /// Reports with each request whether this machine's claim is failing.
-    pub fn report_claim(&mut self, is_failing: watch::Receiver<bool>) {
-        self.reporter.claim_failing = Some(is_failing);
     }
 
     /// Reports the holder as failing with each renewal, for as long as `reason` has a value. This also

@@ -64,7 +64,7 @@ impl CandidateReport {
 /// Follows the report that the owner of a session publishes.
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
-    /// The whole report. `updates`, `unreachable` and `claim_failing` each override a part of it.
+    /// The whole report. `updates` and `unreachable` each override a part of it.
     candidate: Option<watch::Receiver<CandidateReport>>,
     /// The value of `candidate` at the last report.
     reported_candidate: CandidateReport,
@@ -74,7 +74,6 @@ pub(super) struct Reporter {
     healthy_since: Option<Duration>,
     unreachable: Option<watch::Receiver<Vec<IpAddr>>>,
     pub(super) short_ttl: bool,
-    pub(super) claim_failing: Option<watch::Receiver<bool>>,
     pub(super) stuck: Option<watch::Receiver<Option<String>>>,
 }
 
@@ -120,14 +119,13 @@ impl Reporter {
 
         let unreachable =
             self.unreachable.as_mut().map(|latest| latest.borrow_and_update().clone());
-        let claim_failing = self.claim_failing.as_ref().map(|failing| *failing.borrow());
         ServiceReport {
             unreachable: unreachable.unwrap_or(candidate.unreachable),
             addresses: service.addresses.clone(),
             prefer: service.prefer.clone(),
             has_program: service.has_program,
             short_ttl: self.short_ttl,
-            claim_failing: claim_failing.unwrap_or(candidate.is_claim_failing),
+            claim_failing: candidate.is_claim_failing,
             health,
             reason,
             healthy_seconds: self.healthy_since.map_or(0.0, |since| elapsed(since).as_secs_f64()),

@@ -13,7 +13,9 @@ pub const KILL_MARGIN: Duration = Duration::from_millis(100);
 /// The outage that a holder with the default TTL survives, which covers one failover.
 pub const FAILOVER: Duration = Duration::from_secs(10);
 
-pub(super) fn renewal_interval(ttl: Duration) -> Duration {
+/// Returns the time between the renewals of a lock.
+#[must_use]
+pub fn renewal_interval(ttl: Duration) -> Duration {
     (ttl / 20).clamp(Duration::from_millis(100), Duration::from_secs(1))
 }
 

@@ -30,9 +30,6 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 const MAX_REPORT_BYTES: usize = 64 << 10;
 
-/// How often a command is repeated while the leader asks the members for their releases.
-const MAX_RETRIES: usize = 50;
-
 /// How long a restart waits for a running `on_gain` hook, which may hang.
 const GAIN_HOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -90,12 +87,6 @@ impl Server {
         }
 
         let mut reply = self.command(Command::Work(operation)).await?;
-        for _ in 0..MAX_RETRIES {
-            let Reply::TryLater { after, .. } = reply else { break };
-            sleep(after).await;
-            reply = self.command(Command::Work(operation)).await?;
-        }
-
         let Reply::Done { note, .. } = &mut reply else { return Ok(reply) };
         *note = if is_stop {
             Some(self.verify_stop().await?)

@@ -10,7 +10,7 @@ use ringrift_proto::time::Instant;
 use ringrift_wire::{Candidate, Invocation, LockName, LockOp, LockResult, Outcome, Report, Ttl};
 
 use crate::host::duration;
-use crate::options::{MS, Nanos, SECOND};
+use crate::options::{MS, Nanos};
 use crate::world::World;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,7 +79,7 @@ fn local_time(world: &World, host: usize) -> Duration {
 }
 
 pub(crate) fn renewal_interval(ttl: Nanos) -> Nanos {
-    (ttl / 20).clamp(100 * MS, SECOND)
+    ringrift_client::session::renewal_interval(Duration::from_nanos(ttl)).as_nanos() as Nanos
 }
 
 impl Client {

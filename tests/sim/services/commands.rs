@@ -133,7 +133,7 @@ impl Operator {
 
             match record.replies.get(&request.command_id) {
                 None => self.requests.push(request),
-                Some(Reply::TryLater { .. } | Reply::Refused(Refused::WorkCommandInProgress)) => {
+                Some(Reply::Refused(Refused::WorkCommandInProgress)) => {
                     self.send(site, request.operation);
                 }
                 Some(&Reply::Done { term, .. }) => self.check_run(site, record, request, term)?,
