@@ -157,7 +157,7 @@ mod tests {
         }
     }
 
-    /// The digests are those of 1.3.6, whose defaults for access were different.
+    /// Nodes of different releases compare these digests, so they must not change.
     #[test]
     fn access_settings_count_as_written() {
         const HTTP: usize = 4;

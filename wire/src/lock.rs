@@ -17,8 +17,8 @@ use core::str::FromStr;
 
 use crate::{NodeId, NodeIdError};
 
-/// The revision of the lock protocol, which a [`LockProbe`] and its reply announce. A 1.3.6 node
-/// uses all features only with a peer that has announced this revision.
+/// The revision of the lock protocol. It is part of the wire format of a [`LockProbe`] and its reply,
+/// but nothing depends on it.
 pub const LOCK_REVISION: u8 = 4;
 
 /// The name of a lock, such as `nightly`. It has the same character set and length limit as a
@@ -268,13 +268,11 @@ pub struct JobRequest {
 
 /// Asks a node's lock service for a sign of life. The reply is a
 /// [`TableSync::Revision`](crate::TableSync::Revision).
-///
-/// A 1.3.6 node sends no request for a job or a service to a leader that has not answered its probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct LockProbe {
     /// The sender's [`LOCK_REVISION`].
     revision: u8,
-    /// The remaining fields carry no information, but 1.3.6 recognizes a probe by them.
+    /// The remaining fields carry no information, but are part of the wire format.
     filler: (u64, LockName, u8, u8),
 }
 

@@ -203,8 +203,6 @@ pub struct LocksResponse {
 }
 
 /// A lock that is held.
-///
-/// In `GET /status`, a node that runs 1.3.6 omits `ttl_seconds` and the fields after it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LockInfo {

@@ -24,11 +24,6 @@ const ANNOUNCE_INTERVALS: u32 = 5;
 /// periodic announcements.
 const MAX_DIRECT_NOTICES: usize = 256;
 
-/// A 1.3.6 node announces this digest to ask whether a member can read a stop of the leader's work.
-/// It refuses `work stop` if the member responds with a bulletin instead of [`STOP_SUPPORT_REPLY`].
-const STOP_SUPPORT_QUERY: u32 = u32::MAX;
-const STOP_SUPPORT_REPLY: u32 = u32::MAX - 1;
-
 /// A member whose configuration differs from this node's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingsMismatch {
@@ -163,11 +158,12 @@ impl Node {
         let has_content =
             !self.bulletins.settings.is_empty() || !self.standbys.removals.entries().is_empty();
         if has_content {
-            self.send_announcement(id, self.bulletin_digest());
+            self.send_announcement(id);
         }
     }
 
-    pub(super) fn send_announcement(&mut self, id: NodeId, digest: u32) {
+    pub(super) fn send_announcement(&mut self, id: NodeId) {
+        let digest = self.bulletin_digest();
         if let Some(to) = self.membership.member(id).and_then(Member::address) {
             let message = Message::Nack(Nack { request_id: digest, target: self.id });
             self.push(Output::Send { to, message });
@@ -192,9 +188,7 @@ impl Node {
     pub(super) fn on_bulletin_message(&mut self, sender: Sender, message: &Message) {
         match message {
             Message::Nack(Nack { request_id: digest, target }) if *target == sender.id => {
-                if *digest == STOP_SUPPORT_QUERY {
-                    self.send_announcement(sender.id, STOP_SUPPORT_REPLY);
-                } else if *digest == self.bulletin_digest() {
+                if *digest == self.bulletin_digest() {
                     self.on_removals_synced(sender.id);
                     self.bulletins.mismatches.remove(&sender.id);
                 } else {

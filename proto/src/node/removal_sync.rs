@@ -162,7 +162,7 @@ impl Node {
         };
         if now < until && self.election.is_non_voting() {
             self.removal_sync.first_sync = FirstSync::Asking { until };
-            self.send_announcement(leader, self.bulletin_digest());
+            self.send_announcement(leader);
         } else {
             self.removal_sync.first_sync = FirstSync::Done;
         }

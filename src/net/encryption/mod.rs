@@ -13,7 +13,6 @@
 //!    sent by the supervisor after the node has died, when much newer datagrams have already
 //!    arrived. Its counter is above all others, so it is not mistaken for a replay.
 //! 5. New keys apply from the next datagram. The replay windows are kept.
-//! 6. Every counter has the `SUPPORTS_NOISE` bit set.
 
 pub mod keyring;
 
@@ -39,12 +38,8 @@ pub struct Encryption {
 }
 
 /// The first counter reserved for crash releases. At a million datagrams per second, ordinary
-/// counters take 146,000 years to overflow into the reserved bits.
+/// counters take 292,000 years to overflow into the reserved range.
 const CRASH_RELEASE_BASE: u64 = 1 << 63;
-
-/// Tells a 1.3.6 peer that this process supports encrypted connections. Without this bit, that peer
-/// would connect in plaintext despite `gossip.plaintext: deny`.
-const SUPPORTS_NOISE: u64 = 1 << 62;
 
 impl Encryption {
     /// Creates the state for these keys. `None` disables encryption.
@@ -93,7 +88,7 @@ impl Encryption {
     ) -> Result<usize, EncodeError> {
         match &self.keys {
             Some((keyring, PlaintextPolicy::Deny | PlaintextPolicy::Accept)) => {
-                seal(keyring.first(), SUPPORTS_NOISE | counter, buffer, length)
+                seal(keyring.first(), counter, buffer, length)
             }
             Some((_, PlaintextPolicy::Send)) | None => Ok(length),
         }
@@ -207,13 +202,6 @@ mod tests {
         assert!(receive_at(&mut b, &send_from(&mut a)).is_ok());
         let plaintext = send_from(&mut Encryption::default());
         assert!((0..2).all(|_| receive_at(&mut b, &plaintext).is_ok()));
-    }
-
-    #[test]
-    fn counters_announce_encrypted_connections() {
-        let datagram = send_from(&mut node(&[1], PlaintextPolicy::Deny));
-        let (_, counter) = peek_nonce_and_counter(&datagram).unwrap();
-        assert_eq!(counter, 1 << 62 | 1);
     }
 
     #[test]

@@ -86,7 +86,7 @@ fn fixed_sessions() -> (TransportState, TransportState) {
     (initiator.into_transport_mode().unwrap(), responder.into_transport_mode().unwrap())
 }
 
-/// The digests are those of the records that 1.3.6 sends in each direction.
+/// The digests are those of the records that the previous release sends in each direction.
 #[tokio::test]
 async fn records_and_rekeying_are_frozen() {
     let (initiator, responder) = fixed_sessions();

@@ -44,25 +44,13 @@ fn load_keyring(dir: &Path) -> Keyring {
 }
 
 #[test]
-fn datagrams_of_1_3_6_round_trip() {
-    assert_datagrams_round_trip("1.3.6", 55);
-}
-
-#[test]
 fn datagrams_of_2_0_0_round_trip() {
-    assert_datagrams_round_trip("2.0.0", 56);
-}
-
-fn assert_datagrams_round_trip(release: &str, count: usize) {
-    let recorded = datagrams_in(&super::fixture(release, "datagrams.txt"));
-    assert_eq!(recorded.len(), count);
+    let recorded = datagrams_in(&super::fixture("2.0.0", "datagrams.txt"));
+    assert_eq!(recorded.len(), 56);
     let current_samples: BTreeMap<_, _> = samples().into_iter().collect();
     for (name, bytes) in &recorded {
         let envelope = decode(bytes, CLUSTER).expect(name);
-        // The probe that 1.3.6 sends has a request ID of its own.
-        if release != "1.3.6" || name != "lock_probe" {
-            assert_eq!(Some(&envelope), current_samples.get(name.as_str()), "{name}");
-        }
+        assert_eq!(Some(&envelope), current_samples.get(name.as_str()), "{name}");
         let mut buffer = [0; MAX_DATAGRAM];
         let length = encode(&envelope, CLUSTER, &mut buffer).expect(name);
         assert_eq!(buffer[..length], bytes[..], "{name}");
