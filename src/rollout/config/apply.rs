@@ -11,7 +11,7 @@ use ringrift_wire::NodeId;
 use super::check::{Plan, Target};
 use super::health::leader_work;
 use super::markers::{Marker, Markers, previous_path};
-use super::observer::Observer;
+use super::monitor::Monitor;
 use super::plan::{self, Action, Encryption, NodeState};
 use super::{NewFile, Overrides};
 use crate::exit::Failure;
@@ -75,7 +75,7 @@ pub(super) struct Rollout<'a> {
     plan: &'a Plan,
     new: &'a NewFile,
     overrides: Overrides,
-    observer: Observer<'a>,
+    monitor: Monitor<'a>,
     markers: Markers,
     has_changed: AtomicBool,
 }
@@ -93,7 +93,7 @@ impl<'a> Rollout<'a> {
             plan,
             new,
             overrides,
-            observer: Observer { cluster, plan, start_timeout },
+            monitor: Monitor { cluster, plan, start_timeout },
             markers: Markers::found_on(&plan.targets),
             has_changed: AtomicBool::new(false),
         }
@@ -183,7 +183,7 @@ impl<'a> Rollout<'a> {
 
         self.take_steps(steps.clone())?;
         // The markers go even if the work does not recover, or every later run would expect it to.
-        let fault = match self.observer.wait_for_work(false) {
+        let fault = match self.monitor.wait_for_work(false) {
             Ok(()) => None,
             Err(Error::Failed(fault)) => Some(fault),
             Err(Error::Disconnected(reason)) => return Err(Halt::Interrupted(reason)),
@@ -212,10 +212,10 @@ impl<'a> Rollout<'a> {
         voters.sort_by_key(|step| step.node() == self.cluster.entry.node);
 
         while !voters.is_empty() {
-            let leader = self.observer.leader().ok().and_then(|(_, status)| status.leader_id);
+            let leader = self.monitor.leader().ok().and_then(|(_, status)| status.leader_id);
             let leads = |step: &Step<'_>| leader.as_deref() == Some(step.node().as_str());
             // A voter that the new file has broken goes first, because the others cannot be spared.
-            let indispensable = self.observer.indispensable().unwrap_or_default();
+            let indispensable = self.monitor.indispensable().unwrap_or_default();
             voters.sort_by_key(|step| {
                 (leads(step), indispensable.contains(&step.node().to_string()))
             });
@@ -270,7 +270,7 @@ impl<'a> Rollout<'a> {
         let expects_leader = match step.direction {
             Direction::Forward => self.plan.health.has_leader,
             // The new file may have cost the cluster its leader, until enough voters are restored.
-            Direction::Back => self.observer.leader().is_ok(),
+            Direction::Back => self.monitor.leader().is_ok(),
         };
         let must_be_spare = step.restarts_voter() && expects_leader && !self.overrides.allow_outage;
         if must_be_spare {
@@ -314,7 +314,7 @@ impl<'a> Rollout<'a> {
         }
 
         if step.action != Action::Install {
-            self.observer
+            self.monitor
                 .wait_for_node(step.target, expects_leader)
                 .map_err(|error| harmful(&format!("{} has not returned", step.node()), error))?;
             self.cluster.report(step.node(), &format!("is running with {file}"));
@@ -331,7 +331,7 @@ impl<'a> Rollout<'a> {
     /// that the previous one is back.
     fn wait_until_spare(&self, step: Step<'_>) -> Result<(), Error> {
         poll(self.cluster.environment, HANDOVER_TIMEOUT, || {
-            if self.observer.indispensable()?.contains(&step.node().to_string()) {
+            if self.monitor.indispensable()?.contains(&step.node().to_string()) {
                 let reason = "the cluster cannot spare it; see `ringrift-p2p voters`. To restart it \
                               anyway, add `--allow-outage`.";
                 return Err(Error::Failed(reason.to_owned()));
@@ -450,14 +450,14 @@ impl<'a> Rollout<'a> {
     /// Returns the lock table. Without a leader there is none, and no lock could move.
     fn locks(&self) -> Result<LocksResponse, Error> {
         let timeout = if self.plan.health.has_leader { HANDOVER_TIMEOUT } else { Duration::ZERO };
-        match poll(self.cluster.environment, timeout, || self.observer.locks()) {
+        match poll(self.cluster.environment, timeout, || self.monitor.locks()) {
             Err(Error::Failed(_)) => Ok(LocksResponse::default()),
             result => result,
         }
     }
 
     fn wait_for_work(&self, must_settle: bool) -> Result<(), Halt> {
-        self.observer
+        self.monitor
             .wait_for_work(must_settle)
             .map_err(|error| harmful("work that was healthy no longer is", error))
     }
@@ -481,7 +481,7 @@ impl<'a> Rollout<'a> {
             }
         }
 
-        let Ok((_, status)) = self.observer.leader() else {
+        let Ok((_, status)) = self.monitor.leader() else {
             return summary + "\nNo leader is known: see `ringrift-p2p status`.";
         };
         let leader = status.leader_id.as_deref().unwrap_or_default();

@@ -1,14 +1,14 @@
 //! `rollout config`: installs a configuration file on every machine, and restarts the nodes that need it.
 //!
 //! `check` inspects the machines, `plan` decides what each needs, and `apply` does it. After each
-//! step, `observer` waits until `health` finds the work as healthy as before. `markers` lets a later
+//! step, `monitor` waits until `health` finds the work as healthy as before. `markers` lets a later
 //! run continue after an interruption.
 
 mod apply;
 mod check;
 mod health;
 mod markers;
-mod observer;
+mod monitor;
 mod plan;
 
 use ringrift_proto::node::format_list;

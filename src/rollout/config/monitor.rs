@@ -10,14 +10,14 @@ use crate::rollout::machine::{Error, Machine, poll};
 /// How long the work may be unhealthy before the operator is told what the rollout is waiting for.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
-pub(super) struct Observer<'a> {
+pub(super) struct Monitor<'a> {
     pub(super) cluster: &'a Cluster<'a>,
     pub(super) plan: &'a Plan,
     /// How long a node, or the work, may take to come up.
     pub(super) start_timeout: Duration,
 }
 
-impl Observer<'_> {
+impl Monitor<'_> {
     /// Returns the leader's machine and status. If the leader is left out, returns those of another
     /// node that knows it.
     pub(super) fn leader(&self) -> Result<(&Machine, StatusResponse), Error> {
