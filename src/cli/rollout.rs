@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::config::recorded_port;
 use crate::exit::Failure;
 use crate::rollout::config::{NewFile, Overrides};
 use crate::rollout::key::NewKey;
@@ -31,10 +32,12 @@ pub enum Change {
     Config {
         /// The complete new configuration
         file: PathBuf,
-        /// Proceed although the installed files differ, or the new health check fails
+        /// Proceed although the installed files differ, the new health check fails, the file removes
+        /// the work, or the work is still starting
         #[arg(long)]
         force: bool,
-        /// Proceed although there is no leader, or the cluster cannot spare a voter
+        /// Proceed although there is no leader, the cluster cannot spare a voter, or the next leader
+        /// lacks the program
         #[arg(long)]
         allow_outage: bool,
         /// The options of both subcommands.
@@ -63,7 +66,7 @@ pub enum Change {
 /// The options of both subcommands.
 #[derive(Debug, Args)]
 pub struct CommonArgs {
-    /// SSH destination of any node (default: the node on this machine)
+    /// SSH destination of any node, not a virtual IP (default: the node on this machine)
     #[arg(long, value_name = "HOST")]
     pub via: Option<String>,
     /// Leave a machine out; may be repeated
@@ -88,7 +91,7 @@ impl CommonArgs {
 pub fn run(args: &RolloutArgs) -> Result<(), Failure> {
     match &args.change {
         Change::Config { file, force, allow_outage, common } => {
-            let new_file = NewFile::parse(file, read(file)?, is_private(file)?)?;
+            let new_file = NewFile::parse(file, read(file)?, recorded_port::is_private(file))?;
             let overrides = Overrides { force: *force, allow_outage: *allow_outage };
             rollout::config::run(&Ssh::start(), &common.options(), &new_file, overrides)
         }
@@ -104,12 +107,6 @@ pub fn run(args: &RolloutArgs) -> Result<(), Failure> {
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     fs::read(path)
         .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))
-}
-
-/// Returns whether a regular file is hidden from other users.
-fn is_private(path: &Path) -> Result<bool, Failure> {
-    let metadata = fs::metadata(path)?;
-    Ok(metadata.is_file() && metadata.mode() & 0o004 == 0)
 }
 
 /// Fails if other users could have read the new key.

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::thread;
 
-use super::Options;
 use super::machine::{CATCH_UP_TIMEOUT, Environment, Error, Machine, Request, poll};
 use super::routes::{Destination, Inventory, Route};
+use super::{GUIDE, Options, refuse_if_any};
 use crate::exit::Failure;
 
 /// Below the ten simultaneous logins that sshd accepts by default, for the sake of jump hosts.
@@ -31,11 +31,38 @@ pub(super) struct Member {
     pub(super) is_alive: bool,
 }
 
-/// A machine that is known to be the member's, and is locked against other rollouts.
+impl Member {
+    /// Returns whether a rollout has to account for this member.
+    pub(super) fn takes_part(&self) -> bool {
+        self.is_alive || self.role == Role::Voter
+    }
+}
+
+/// The state of a machine's node.
+#[derive(Clone, Debug)]
+pub(super) enum NodeState {
+    Running(Box<StatusResponse>),
+    /// It answers neither on its machine nor in the cluster, and systemd is not trying to start it. It
+    /// has been stopped, or it runs in a container and is cut off.
+    Silent,
+    /// The service fails to start, perhaps because of its file.
+    Failed,
+}
+
+impl NodeState {
+    pub(super) fn status(&self) -> Option<&StatusResponse> {
+        match self {
+            Self::Running(status) => Some(status),
+            Self::Silent | Self::Failed => None,
+        }
+    }
+}
+
+/// A member's machine, which is locked against other rollouts.
+#[derive(Clone)]
 pub(super) struct Login {
     pub(super) machine: Arc<Machine>,
-    /// The status of its node, or why that does not respond.
-    pub(super) status: Result<StatusResponse, String>,
+    pub(super) state: NodeState,
 }
 
 /// The cluster, according to the *entry node*: the local one, or the one that `--via` names.
@@ -86,8 +113,26 @@ impl<'a> Cluster<'a> {
         if node == self.entry.node { self.entry_route.clone() } else { inventory.route(node) }
     }
 
-    /// Logs in to a member's machine, and locks it.
-    pub(super) fn log_in(&self, node: NodeId, inventory: &Inventory) -> Result<Login, Error> {
+    /// Logs in to the machines of `nodes`, and locks those that it has reached.
+    ///
+    /// # Errors
+    /// Exit status 75 if one cannot be locked. Leaving it out would let two rollouts run at once.
+    pub(super) fn log_in_to_all(
+        &self,
+        nodes: &[NodeId],
+        inventory: &Inventory,
+    ) -> Result<Vec<Result<Login, Error>>, Failure> {
+        let logins = in_parallel(nodes, |&node| self.log_in(node, inventory));
+        let obstacles = in_parallel(&logins, |login| {
+            let machine = &login.as_ref().ok()?.machine;
+            let error = machine.run(Request::Lock).err()?;
+            Some(format!("{}: {error}", machine.node))
+        });
+        refuse_if_any(&Vec::from_iter(obstacles.into_iter().flatten()))?;
+        Ok(logins)
+    }
+
+    fn log_in(&self, node: NodeId, inventory: &Inventory) -> Result<Login, Error> {
         let route = self.route(node, inventory);
         let machine = if node == self.entry.node {
             Arc::clone(&self.entry)
@@ -95,21 +140,43 @@ impl<'a> Cluster<'a> {
             Arc::new(Machine { node, session: self.environment.connect(&route)? })
         };
 
-        let status = machine.patient_status(self.environment)?;
-        if let Ok(status) = &status {
-            if status.node_id != node.as_str() || status.cluster != self.status.cluster {
-                return Err(Error::Failed(format!(
-                    "`{route}` leads to the node {} of the cluster `{}`. Correct ~/.ssh/config.",
-                    status.node_id, status.cluster
-                )));
+        let status = match machine.patient_status(self.environment)? {
+            Ok(status) => status,
+            Err(reason) => {
+                let state = self.judge_silence(&machine, &reason)?;
+                return Ok(Login { machine, state });
             }
-            if have_different_leaders(status, &self.status) {
-                poll(self.environment, CATCH_UP_TIMEOUT, || self.check_leader(&machine, &route))?;
-            }
+        };
+        if status.node_id != node.as_str() || status.cluster != self.status.cluster {
+            return Err(Error::Failed(format!(
+                "`{route}` leads to the node {} of the cluster `{}`. Correct ~/.ssh/config.",
+                status.node_id, status.cluster
+            )));
         }
+        if have_different_leaders(&status, &self.status) {
+            poll(self.environment, CATCH_UP_TIMEOUT, || self.check_leader(&machine, &route))?;
+        }
+        Ok(Login { machine, state: NodeState::Running(Box::new(status)) })
+    }
 
-        machine.run(Request::Lock)?;
-        Ok(Login { machine, status })
+    /// Returns the state of a node that does not answer on its machine. Fails if it is running all the
+    /// same, because it could not confirm a change, and this may not even be its machine.
+    fn judge_silence(&self, machine: &Machine, reason: &str) -> Result<NodeState, Error> {
+        let peers = self.entry.status()?.all_peers;
+        let is_alive = peers.get(machine.node.as_str()).is_some_and(|peer| peer.is_alive);
+        let service = match machine.service_property("ActiveState") {
+            // The machine has no systemd.
+            Err(Error::Failed(_)) => "inactive".to_owned(),
+            result => result?,
+        };
+        match service.as_str() {
+            "inactive" if !is_alive => Ok(NodeState::Silent),
+            "failed" | "activating" if !is_alive => Ok(NodeState::Failed),
+            _ => Err(Error::Failed(format!(
+                "its node is running, but does not answer on that machine: {reason}\nIf it is in a \
+                 container, update it by hand, as in {GUIDE}. Otherwise check it, and ~/.ssh/config."
+            ))),
+        }
     }
 
     /// Fails if the machine follows another leader than the entry node. Two clusters may have the

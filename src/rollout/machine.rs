@@ -12,7 +12,7 @@ use crate::config::HealthCheck;
 /// How long a node may take to finish a restart, or to learn of an election.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Everything that a rollout needs from the outside world.
 pub trait Environment: Sync {
@@ -53,6 +53,8 @@ pub enum Error {
 pub enum Request<'a> {
     /// Excludes other rollouts from the machine until the session ends.
     Lock,
+    /// Writes this command to the journal, with the user who has logged in.
+    Record(&'a str),
     StepDown,
     Drain,
     Resume,
@@ -88,7 +90,7 @@ pub enum Request<'a> {
     },
 }
 
-/// The owner and the mode of a file that is written.
+/// The owner and the permissions of a file that is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access<'a> {
     /// Those of the file at this path.
@@ -111,6 +113,13 @@ impl Machine {
 
     pub(super) fn text(&self, request: Request<'_>) -> Result<String, Error> {
         Ok(String::from_utf8_lossy(&self.session.send(request)?).trim().to_owned())
+    }
+
+    /// Returns a property of the systemd service.
+    pub(super) fn service_property(&self, name: &str) -> Result<String, Error> {
+        let properties = self.text(Request::Service)?;
+        let value = properties.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+        Ok(value.unwrap_or_default().to_owned())
     }
 
     pub(super) fn status(&self) -> Result<StatusResponse, Error> {

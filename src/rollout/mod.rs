@@ -8,7 +8,7 @@
 //! | `ssh`, `session.sh` | the only I/O: one root shell per machine, and the commands that it runs |
 //! | `machine` | the requests to a machine, and the [`Environment`] that carries them |
 //! | `routes` | the SSH destination of each node |
-//! | `cluster` | the member list, and logging in to a member |
+//! | `cluster` | the member list, and logging in to the members |
 //! | `config`, `key` | the two procedures, each with a pure `plan` |
 //!
 //! # Invariants

@@ -27,6 +27,13 @@ lock() {
     fail "another rollout is running there. Wait until it has finished."
 }
 
+# record COMMAND: the last field makes `journalctl -u ringrift-p2p` show the line.
+record() {
+    line="admin command command=\"$1\" user=\"${SUDO_USER:-root}\""
+    printf '%s\n' "MESSAGE=$line" PRIORITY=6 SYSLOG_IDENTIFIER=ringrift-p2p OBJECT_SYSTEMD_UNIT=ringrift-p2p.service |
+        logger --journald || logger -t ringrift-p2p "$line" || true
+}
+
 restart() {
     since=$(date +%s)
     systemctl restart ringrift-p2p && return
@@ -45,16 +52,25 @@ key_file_option() {
 
 read_file() { [ ! -e "$1" ] || base64 <"$1"; }
 
-# Each of these prints an owner and a mode.
-access_like() { stat -L -c '%u:%g %a' "$1"; }
-access_for_user_of() { echo "$(process_ids "$1" Uid):$(process_ids "$1" Gid) 600"; }
+# Each of these sets the owner and the permissions of the file that is being written.
+access_like() {
+    owner=$(stat -L -c %u:%g "$1")
+    chown "$owner" /proc/self/fd/8
+    if command -v setfacl >/dev/null; then getfacl -cnp "$1" | setfacl --set-file=- /proc/self/fd/8; fi
+    chmod "$(stat -L -c %a "$1")" /proc/self/fd/8
+}
+access_for_user_of() {
+    owner=$(process_ids "$1" Uid):$(process_ids "$1" Gid)
+    [ "$owner" != : ] || fail "its node has exited"
+    chown "$owner" /proc/self/fd/8
+    chmod 600 /proc/self/fd/8
+}
 
 # process_ids PID FIELD: prints the first ID in a line of the process's status.
 process_ids() { sed -n "s/^$2:[[:space:]]*\([0-9]*\).*/\1/p" "/proc/$1/status"; }
 
 # write_file PATH CONTENTS ACCESS_FUNCTION ARGUMENT
 write_file() {
-    access=$("$3" "$4")
     (umask 022 && mkdir -p "${1%/*}/")
     path=$(readlink -f "$1")
     temporary=${path%/*}/.${path##*/}.rollout
@@ -65,8 +81,7 @@ write_file() {
     exec 8>"$temporary"
     trap 'rm -f "$temporary"' EXIT
     decode "$2" >&8
-    chown "${access% *}" /proc/self/fd/8
-    chmod "${access#* }" /proc/self/fd/8
+    "$3" "$4"
     sync /proc/self/fd/8
 
     mv -fT "$temporary" "$path"
@@ -76,6 +91,9 @@ write_file() {
 check_writable() {
     path=$(readlink -f "$1") || return 0
     [ -w "${path%/*}/" ] || fail "${path%/*}/ is read-only"
+    case $(ls -ld "$path" 2>/dev/null) in
+        ??????????+*) command -v setfacl >/dev/null || fail "$path has an ACL. To keep it, install setfacl." ;;
+    esac
 }
 
 # check_config PATH CONTENTS: the candidate gets the same name and neighbors as the installed file.

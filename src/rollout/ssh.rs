@@ -20,7 +20,7 @@ use super::machine::{Access, Environment, Error, Request, Session};
 use super::routes::Route;
 use crate::config::Probe;
 use crate::node_client::parse;
-use crate::system::entropy;
+use crate::system::{entropy, scheduling};
 use crate::terminal::text::{sanitize, shell_quoted};
 use crate::terminal::{ScopedThread, print};
 
@@ -29,19 +29,20 @@ const SCRIPT: &str = include_str!("session.sh");
 /// Starts a root shell that reads its standard input.
 const ROOT_SHELL: &str = r#"if [ "$(id -u)" = 0 ]; then exec sh; else exec sudo -n sh; fi"#;
 
-/// No agent, X11, terminal or prompt, and none of the user's port forwardings or remote commands.
+/// No agent, X11, terminal or prompt, and none of the user's port forwardings or remote commands. A
+/// new master would pass these restrictions on to the user's later sessions.
 const SSH_OPTIONS: [&str; 7] = [
     "-axT",
     "-oBatchMode=yes",
     "-oClearAllForwardings=yes",
     "-oRemoteCommand=none",
-    "-oConnectTimeout=10",
+    "-oControlMaster=no",
     "-oServerAliveInterval=5",
     "-oServerAliveCountMax=6",
 ];
 
-/// Covers what `ConnectTimeout` does not, such as a login that waits for approval in a browser.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Ends a login that the user's own timeouts do not, such as one that waits for approval in a browser.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Well below the idle timeout in `session.sh`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -56,6 +57,8 @@ pub struct Ssh {
 
 impl Ssh {
     pub fn start() -> Self {
+        // Each machine takes three pipes.
+        scheduling::raise_open_file_limit();
         Self { started_at: Instant::now() }
     }
 }
@@ -75,8 +78,8 @@ impl Environment for Ssh {
 
         let shell = Shell::start(command).map_err(|reason| {
             let test = match route {
-                Route::Local => "sudo -n true".to_owned(),
-                Route::Ssh(_) => format!("{route} sudo -n true"),
+                Route::Local => "sudo -n sh -c true".to_owned(),
+                Route::Ssh(_) => format!("{route} sudo -n sh -c true"),
             };
             Error::Disconnected(format!("`{test}` must work without a prompt, but: {reason}"))
         })?;
@@ -157,6 +160,7 @@ fn command_line(request: Request<'_>) -> Vec<String> {
     let words = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
     match request {
         Request::Lock => words(&["lock"]),
+        Request::Record(command) => words(&["record", command]),
         Request::StepDown => words(&["ringrift-p2p", "step-down"]),
         Request::Drain => words(&["ringrift-p2p", "drain"]),
         Request::Resume => words(&["ringrift-p2p", "resume"]),
@@ -300,8 +304,8 @@ fn write_line(input: &Mutex<Option<ChildStdin>>, line: &str) {
     }
 }
 
-/// Reads a pipe on another thread. That thread is never joined, because the master process of
-/// `ControlPersist` may keep the pipe open.
+/// Reads a pipe on another thread. That thread is never joined, because the master process for a
+/// jump host may keep the pipe open.
 fn read_lines(pipe: Option<impl Read + Send + 'static>) -> io::Result<Receiver<String>> {
     let pipe = pipe.ok_or(io::ErrorKind::BrokenPipe)?;
     let (sender, receiver) = channel();

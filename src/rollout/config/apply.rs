@@ -7,17 +7,18 @@ use ringrift_client::api::summary::WorkState;
 use ringrift_client::api::{LocksResponse, StatusResponse};
 use ringrift_proto::node::format_list;
 use ringrift_wire::NodeId;
+use std::path::Path;
 
-use super::check::{Plan, Target};
-use super::health::leader_work;
-use super::markers::{Marker, Markers, previous_path};
+use super::health::{Health, leader_work};
+use super::inspect::Progress;
+use super::markers::{Backup, Marker, Markers};
 use super::monitor::Monitor;
-use super::plan::{self, Action, Encryption, NodeState};
+use super::plan::{self, Action, Encryption, Plan, Target};
 use super::{NewFile, Overrides};
+use crate::config;
 use crate::exit::Failure;
-use crate::rollout::cluster::{Cluster, Role, in_parallel};
+use crate::rollout::cluster::{Cluster, NodeState, Role, in_parallel};
 use crate::rollout::machine::{Error, Machine, Request, is_drained, poll};
-use crate::state::leader_work::allowance;
 
 /// How long the cluster may take to spare a voter, to find a successor, or to move a lock.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -87,13 +88,12 @@ impl<'a> Rollout<'a> {
         new: &'a NewFile,
         overrides: Overrides,
     ) -> Self {
-        let start_timeout = allowance(&new.config, new.config.max_lease());
         Self {
             cluster,
             plan,
             new,
             overrides,
-            monitor: Monitor { cluster, plan, start_timeout },
+            monitor: Monitor::new(cluster, &plan.targets, &new.config),
             markers: Markers::found_on(&plan.targets),
             has_changed: AtomicBool::new(false),
         }
@@ -109,20 +109,15 @@ impl<'a> Rollout<'a> {
 
         self.cluster.environment.print(&format!("\n{halt}\nPutting the previous file back."));
         match self.undo() {
-            Ok(None) => Err(Failure::unavailable(format!(
-                "{halt}\nThe previous file is back, and in effect."
-            ))),
-            Ok(Some(fault)) => Err(Failure::unavailable(format!(
-                "{halt}\nThe previous file is back, but that has not helped: {fault}. See \
-                 `ringrift-p2p status`."
-            ))),
+            Ok(summary) => Err(Failure::unavailable(format!("{halt}\n{summary}"))),
             Err(Halt::Interrupted(reason) | Halt::Harmful(reason)) => {
                 self.resume_all();
                 Err(Failure::unavailable(format!(
                     "{halt}\nPutting the previous file back has failed too: {reason}\n\
-                     See `ringrift-p2p status`. To try again, roll out the previous file, which \
-                     each machine that has changed keeps with the suffix .previous. If the node \
-                     there is down, add `--via HOST`."
+                     See `ringrift-p2p status`. To try again, roll out the file that each machine \
+                     that has changed keeps with the suffix {}. If the node there is down, add \
+                     `--via HOST`.",
+                    self.new.backup.path("")
                 )))
             }
         }
@@ -147,25 +142,26 @@ impl<'a> Rollout<'a> {
         }
 
         self.cluster.environment.print("");
+        // Beside this rollout's markers, those of a completed one would seem to be unfinished.
+        self.close_markers(|target| target.installation.progress != Progress::Begun)?;
         self.take_steps(steps)?;
-        self.wait_for_work(self.new.config.health.is_none())?;
+        self.wait_for_work(&self.plan.final_health, self.new.config.health.is_none())?;
 
         let summary = self.summarize();
-        self.remove_markers()?;
+        self.close_markers(|_| true)?;
         Ok(summary)
     }
 
-    /// Puts the previous file back on every machine that has a marker. Returns what is still wrong
-    /// with the work, if anything.
-    fn undo(&self) -> Result<Option<String>, Halt> {
+    /// Puts the previous file back on every machine that has an open marker, and returns the summary.
+    fn undo(&self) -> Result<String, Halt> {
         let mut steps = Vec::new();
         let mut disconnection = None;
         for target in &self.plan.targets {
-            let Some(marker) = self.markers.get(target) else { continue };
+            let Some(marker) = self.markers.get(target).filter(Marker::is_open) else { continue };
             match target.machine.patient_status(self.cluster.environment) {
                 Ok(status) => {
                     let action = action_to_undo(target, &marker, status.ok());
-                    let file = &target.fallback;
+                    let file = &target.installation.restore;
                     steps.push(Step { target, action, file, direction: Direction::Back });
                 }
                 Err(error) => disconnection = Some(format!("{}: {error}", target.machine.node)),
@@ -183,19 +179,34 @@ impl<'a> Rollout<'a> {
 
         self.take_steps(steps.clone())?;
         // The markers go even if the work does not recover, or every later run would expect it to.
-        let fault = match self.monitor.wait_for_work(false) {
-            Ok(()) => None,
-            Err(Error::Failed(fault)) => Some(fault),
+        let outcome = match self.monitor.wait_for_work(&self.plan.final_health, false) {
+            Ok(()) => ".".to_owned(),
+            Err(Error::Failed(fault)) => {
+                format!(", but that has not helped: {fault}. See `ringrift-p2p status`.")
+            }
             Err(Error::Disconnected(reason)) => return Err(Halt::Interrupted(reason)),
         };
+        self.close_markers(|_| true)?;
 
-        // The installed file may have been the only copy of the operator's edits.
-        for step in steps.iter().filter(|step| step.target.installation.file == self.new.bytes) {
-            let path = previous_path(&step.target.installation.path);
-            step.target.write(&path, &self.new.bytes).map_err(|error| step.interrupted(error))?;
+        let mut restored = Vec::new();
+        for step in steps {
+            let Target { machine, installation, .. } = step.target;
+            let path = Backup::Previous.path(&installation.path);
+            let result = match &installation.earlier {
+                Some(earlier) => step.target.write(&path, earlier),
+                None => machine.run(Request::Remove(&path)),
+            };
+            if let Err(error) = result {
+                self.cluster.report(step.node(), &format!("cannot restore {path}: {error}"));
+            }
+            if installation.restore != self.new.bytes || installation.file != self.new.bytes {
+                restored.push(step.node());
+            }
         }
-        self.remove_markers()?;
-        Ok(fault)
+        if restored.is_empty() {
+            return Ok("There was no other file to put back. See `ringrift-p2p status`.".to_owned());
+        }
+        Ok(format!("The previous file is back on {}{outcome}", format_list(&restored)))
     }
 
     /// Updates the followers one at a time, then the other machines, and the leader last.
@@ -309,20 +320,20 @@ impl<'a> Rollout<'a> {
                     .map_err(|error| harmful(&format!("{} does not start", step.node()), error))?;
             }
         }
-        if matches!(installation.state, NodeState::Stopped) {
+        if matches!(installation.state, NodeState::Silent) {
             return Ok(());
         }
 
         if step.action != Action::Install {
             self.monitor
-                .wait_for_node(step.target, expects_leader)
+                .wait_for_node(step.target, expects_leader.then_some(&self.plan.health))
                 .map_err(|error| harmful(&format!("{} has not returned", step.node()), error))?;
             self.cluster.report(step.node(), &format!("is running with {file}"));
         }
         self.resume(step.target).map_err(interrupted)?;
 
         if step.direction == Direction::Forward && step.action == Action::Restart {
-            self.wait_for_work(false)?;
+            self.wait_for_work(&self.plan.health, false)?;
         }
         Ok(())
     }
@@ -340,22 +351,42 @@ impl<'a> Rollout<'a> {
         })
     }
 
-    /// Saves the previous file, and then the marker, which vouches for it.
+    /// Records the change, and saves the file that it replaces. The marker comes last, because it
+    /// vouches for that backup.
     fn begin(&self, step: Step<'_>) -> Result<(), Error> {
-        let Target { installation, fallback, .. } = step.target;
+        let Target { machine, installation, .. } = step.target;
         self.has_changed.store(true, Ordering::Relaxed);
-        if step.direction == Direction::Back || step.action == Action::Finish {
+        if step.action == Action::Finish {
             return Ok(());
         }
 
-        step.target.write(&previous_path(&installation.path), fallback)?;
-        let running_hash = installation.status().map(|status| status.config_version.hash.clone());
-        let mut marker = installation.marker.clone().unwrap_or_else(|| Marker {
-            running_hash: running_hash.unwrap_or_default(),
-            ..Marker::default()
-        });
+        let command = format!("rollout config {}", self.new.config.hash);
+        if step.direction == Direction::Back {
+            // The installed file may be the only copy of the operator's edits.
+            if installation.progress == Progress::HasFile && self.new.backup == Backup::Previous {
+                step.target.write(&Backup::Undone.path(&installation.path), &self.new.bytes)?;
+            }
+            return machine.run(Request::Record(&format!("{command} (undo)")));
+        }
+
+        machine.run(Request::Record(&command))?;
+        step.target.write(&self.new.backup.path(&installation.path), &installation.restore)?;
+
+        let mut marker = self.markers.get(step.target).unwrap_or_default();
+        if !marker.is_open()
+            && let Some(status) = installation.state.status()
+        {
+            marker.running_hash.clone_from(&status.config_version.hash);
+        }
         marker.new_hash.clone_from(&self.new.config.hash);
-        marker.health.clone_from(&self.plan.health);
+        marker.replaces = self
+            .plan
+            .targets
+            .iter()
+            .filter_map(|target| target.installation.hash.clone())
+            .collect();
+        marker.backup = self.new.backup;
+        marker.health.clone_from(&self.plan.final_health);
         marker.needs_restart = step.action == Action::Restart;
         self.markers.save(step.target, marker)
     }
@@ -383,14 +414,15 @@ impl<'a> Rollout<'a> {
             return Ok(());
         }
 
-        self.wait_for_work(false)?;
+        // If the work has come back, its state describes this node, and not the cause.
+        let result = self.wait_for_work(&self.plan.health, false);
         if self.is_leader(machine).map_err(|error| step.interrupted(error))? {
             return Err(Halt::Harmful(format!(
                 "the voters with the new file could not keep the work, so {} leads again",
                 step.node()
             )));
         }
-        Ok(())
+        result
     }
 
     /// Drains the node if one of its locks would not survive the restart, and can move.
@@ -456,16 +488,21 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    fn wait_for_work(&self, must_settle: bool) -> Result<(), Halt> {
+    fn wait_for_work(&self, health: &Health, must_settle: bool) -> Result<(), Halt> {
         self.monitor
-            .wait_for_work(must_settle)
+            .wait_for_work(health, must_settle)
             .map_err(|error| harmful("work that was healthy no longer is", error))
     }
 
-    fn remove_markers(&self) -> Result<(), Halt> {
-        let results = in_parallel(&self.plan.targets, |target| {
+    fn close_markers(&self, is_over: fn(&Target) -> bool) -> Result<(), Halt> {
+        let targets = self.plan.targets.iter();
+        let marked: Vec<_> = targets
+            .filter(|target| is_over(target) && self.markers.get(target).is_some())
+            .collect();
+        self.has_changed.fetch_or(!marked.is_empty(), Ordering::Relaxed);
+        let results = in_parallel(&marked, |target| {
             self.markers
-                .remove(target)
+                .close(target)
                 .map_err(|error| Halt::Interrupted(format!("{}: {error}", target.machine.node)))
         });
         results.into_iter().collect()
@@ -475,11 +512,6 @@ impl<'a> Rollout<'a> {
         let nodes: Vec<NodeId> =
             self.plan.targets.iter().map(|target| target.machine.node).collect();
         let mut summary = format!("\nThe file is installed on {}.", format_list(&nodes));
-        for target in &self.plan.targets {
-            if matches!(target.installation.state, NodeState::Stopped) {
-                summary += &format!("\nThe node of {} is still stopped.", target.machine.node);
-            }
-        }
 
         let Ok((_, status)) = self.monitor.leader() else {
             return summary + "\nNo leader is known: see `ringrift-p2p status`.";
@@ -505,7 +537,7 @@ impl<'a> Rollout<'a> {
 
 /// Decides what a machine needs to return to the previous file.
 fn action_to_undo(target: &Target, marker: &Marker, status: Option<StatusResponse>) -> Action {
-    if matches!(target.installation.state, NodeState::Stopped) {
+    if matches!(target.installation.state, NodeState::Silent) {
         return Action::Install;
     }
     let Some(status) = status else { return Action::Restart };
@@ -514,8 +546,8 @@ fn action_to_undo(target: &Target, marker: &Marker, status: Option<StatusRespons
     }
 
     let from = Encryption::in_effect(&status.gossip);
-    match plan::parse(&target.fallback) {
-        Some(previous) if from.reloads_to(Encryption::configured(&previous.gossip)) => {
+    match config::parse_file(Path::new(""), &target.installation.restore) {
+        Ok(previous) if from.reloads_to(Encryption::configured(&previous.config.gossip)) => {
             Action::Reload
         }
         _ => Action::Install,

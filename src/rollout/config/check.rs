@@ -1,7 +1,7 @@
-//! Inspects the machines, and runs every check that precedes the first change.
+//! Runs every check that precedes the first change.
 
-use core::time::Duration;
-use ringrift_client::api::{LocksResponse, StatusResponse};
+use ringrift_client::api::StatusResponse;
+use ringrift_client::api::summary::WorkState;
 use ringrift_proto::node::format_list;
 use ringrift_wire::NodeId;
 use similar::TextDiff;
@@ -10,59 +10,23 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::health::{Health, leader_work};
-use super::markers::{marker_path, previous_path};
-use super::plan::{self, Action, Encryption, Installation, NodeState, Versions};
+use super::inspect::{Files, History, Installation, Progress};
+use super::monitor::{Monitor, SUMMARY_TIMEOUT};
+use super::plan::{self, Action, Encryption, Plan, Target};
 use super::{NewFile, Overrides};
-use crate::config::{Config, SEARCH_PATHS, text};
+use crate::config::{Config, text};
 use crate::exit::Failure;
 use crate::net::encryption::keyring::Keyring;
-use crate::rollout::cluster::{Cluster, Login, Member, Role, Skipped, in_parallel};
-use crate::rollout::machine::{Access, Error, Machine, Request, poll};
+use crate::rollout::cluster::{Cluster, Member, NodeState, Role, Skipped, in_parallel};
+use crate::rollout::machine::{Error, Request, poll};
 use crate::rollout::routes::Inventory;
 use crate::rollout::{GUIDE, obstacle_on, refuse_if_any};
-use crate::terminal::text::sanitize;
-
-/// How long a node may take to notice that its file has changed.
-const FILE_WATCH_DELAY: Duration = Duration::from_secs(6);
-
-/// How long a new leader may take to report on its work, and the voters to learn of a restart.
-const SUMMARY_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::terminal::text::{INDENT, sanitize};
 
 const ALLOW_OUTAGE: &str = "To go ahead anyway, add `--allow-outage`.";
 
-/// A machine that has a configuration file.
-pub(super) struct Target {
-    pub(super) machine: Arc<Machine>,
-    pub(super) installation: Installation,
-    pub(super) action: Action,
-    /// The file to put back if the rollout fails.
-    pub(super) fallback: Vec<u8>,
-}
-
-impl Target {
-    /// Writes a file with the owner and the mode of the machine's configuration.
-    pub(super) fn write(&self, path: &str, contents: &[u8]) -> Result<(), Error> {
-        let access = Access::Like(&self.installation.path);
-        self.machine.run(Request::Write { path, contents, access })
-    }
-}
-
-/// A rollout that has passed its checks.
-pub(super) struct Plan {
-    pub(super) targets: Vec<Target>,
-    pub(super) skipped: Skipped,
-    /// The state of the work before the rollout.
-    pub(super) health: Health,
-}
-
-/// The result of inspecting one member.
-enum Inspection {
-    Installed(Arc<Machine>, Box<Installation>),
-    /// Its node runs with `--join`, and so has no file.
-    Joined(Encryption),
-    /// The login has failed. The status, if any, has come over HTTP.
-    Unreached(Error, Option<Box<StatusResponse>>),
-}
+const NOT_ALIVE: &str = "not alive; repeat this command once it is. A node that does not start, or \
+    has missed a step of turning on encryption, needs the key and the file by hand";
 
 /// Logs in to the members, prints how their files would change, and plans the rollout.
 ///
@@ -73,200 +37,139 @@ pub(super) fn check(
     new: &NewFile,
     overrides: Overrides,
 ) -> Result<Plan, Failure> {
-    let mut skipped = Skipped::new(cluster);
-    let mut members = Vec::new();
-    for &member in &cluster.members {
-        if member.is_alive || member.role == Role::Voter {
-            members.push(member);
-        } else {
-            skipped.add(member.node, "not alive; repeat this command once it is back");
-        }
-    }
-
-    let inventory = Inventory::parse(&new.bytes);
-    let inspections = in_parallel(&members, |&member| inspect(cluster, member, &inventory, new));
-    let mut installations = Vec::new();
-    for inspection in &inspections {
-        if let Inspection::Installed(_, installation) = inspection {
-            installations.push(&**installation);
-        }
-    }
-    let versions = Versions::collect(installations.iter().copied());
-    print_differences(cluster, &installations, &versions, new);
-
-    let mut targets = Vec::new();
-    let mut obstacles = Vec::new();
-    let encryption = Encryption::configured(&new.config.gossip);
-    for (&Member { node, role, .. }, inspection) in members.iter().zip(&inspections) {
-        match inspection {
-            Inspection::Installed(machine, installation) => targets.push(Target {
-                machine: Arc::clone(machine),
-                installation: Installation::clone(installation),
-                action: plan::action(installation, &versions, new),
-                fallback: versions.fallback(installation, new),
-            }),
-            Inspection::Joined(current) if !current.understands(encryption) => {
-                let reason = format!(
-                    "it runs with --join, and would be cut off until you restart it, as in {GUIDE}."
-                );
-                obstacles.push(obstacle_on(node, reason));
-            }
-            Inspection::Joined(_)
-                if role != Role::Voter && would_expel(node, &installations, &versions, new) =>
-            {
-                let reason = "it runs with --join, and the new file would cut it off. List it under \
-                              `hosts`, or set `membership.open: true`.";
-                obstacles.push(obstacle_on(node, reason));
-            }
-            Inspection::Joined(_) => skipped.add(node, "runs with --join, and has no file"),
-            Inspection::Unreached(_, Some(status))
-                if can_do_without(role, status, &versions, new) =>
-            {
-                skipped.add(node, "not reached, and does not need the change");
-            }
-            Inspection::Unreached(error, _) => obstacles.push(obstacle_on(node, error)),
-        }
-    }
-
-    obstacles.extend(check_changes(&targets, &versions, new));
+    let mut plan = Plan { skipped: Skipped::new(cluster), ..Plan::default() };
+    let mut obstacles = find_targets(cluster, new, &mut plan)?;
+    print_differences(cluster, &plan.targets, new);
+    obstacles.extend(check_changes(&plan.targets, new));
     if !overrides.force {
-        obstacles.extend(check_installed_files(&installations, &versions, new));
+        obstacles.extend(check_installed_files(&plan.targets));
     }
     refuse_if_any(&obstacles)?;
+    if plan.targets.iter().all(|target| target.action == Action::Nothing) {
+        return Ok(plan);
+    }
 
-    obstacles.extend(check_privacy(&targets, new));
-    obstacles.extend(check_on_machines(&targets, &versions, new, overrides));
+    obstacles.extend(check_privacy(&plan.targets, new));
+    obstacles.extend(check_on_machines(cluster, &mut plan, new));
+    refuse_if_any(&obstacles)?;
+
+    let Plan { targets, .. } = &plan;
+    let monitor = Monitor::new(cluster, targets, &new.config);
+    let has_restarts = targets.iter().any(|target| target.action == Action::Restart);
+    let (leader, health) = monitor
+        .observe(has_restarts && !overrides.force)
+        .map_err(|error| Failure::refused(error.to_string()).nothing_changed())?;
+    if !overrides.force {
+        obstacles.extend(check_health(targets, &leader, new));
+    }
     if !overrides.allow_outage
         && let Err(error) =
-            poll(cluster.environment, SUMMARY_TIMEOUT, || check_spare(cluster, &targets))
+            poll(cluster.environment, SUMMARY_TIMEOUT, || check_spare(&monitor, targets, &health))
     {
         obstacles.push(format!("{error} {ALLOW_OUTAGE}"));
     }
+    let keeps_work = check_work(targets, &leader, new, overrides);
+    obstacles.extend(keeps_work.clone().err());
     refuse_if_any(&obstacles)?;
 
-    // An interrupted rollout of this file may already have broken the work.
-    let mut markers = installations.iter().filter_map(|installation| installation.marker.as_ref());
-    let health = match markers.find(|marker| marker.new_hash == new.config.hash) {
-        Some(marker) => marker.health.clone(),
-        None => observe_health(cluster).map_err(|error| {
-            Failure::refused(format!("{}: {error}", cluster.entry.node)).nothing_changed()
-        })?,
-    };
-    Ok(Plan { targets, skipped, health })
+    plan.expect(health, new, keeps_work == Ok(true));
+    Ok(plan)
 }
 
-fn inspect(
+/// Adds each member to the plan's targets or to those that it skips, or else returns it as an obstacle.
+fn find_targets(
     cluster: &Cluster<'_>,
-    member: Member,
-    inventory: &Inventory,
     new: &NewFile,
-) -> Inspection {
-    let error = match cluster.log_in(member.node, inventory) {
-        Ok(login) => match inspect_machine(cluster, member, login, new) {
-            Ok(inspection) => return inspection,
-            Err(error) => error,
-        },
-        Err(error) => error,
-    };
+    plan: &mut Plan,
+) -> Result<Vec<String>, Failure> {
+    let Plan { targets, skipped, .. } = plan;
+    let (members, dead): (Vec<Member>, Vec<Member>) =
+        cluster.members.iter().partition(|member| member.takes_part());
+    for member in dead {
+        skipped.add(member.node, NOT_ALIVE);
+    }
 
-    let status = if member.is_alive { cluster.entry.status_of(member.node).ok() } else { None };
-    match status {
-        Some(status) if status.config_version.path.is_none() => {
-            Inspection::Joined(Encryption::in_effect(&status.gossip))
+    let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
+    let logins = cluster.log_in_to_all(&nodes, &Inventory::parse(&new.bytes))?;
+    let members: Vec<_> = members.into_iter().zip(logins).collect();
+    let results =
+        in_parallel(&members, |(member, login)| Files::read(cluster, *member, login.clone()?, new));
+    let history = History::new(results.iter().flatten().collect(), new);
+    for installation in history.classify() {
+        let action = plan::action(&installation, new);
+        targets.push(Target { machine: Arc::clone(&installation.machine), installation, action });
+    }
+
+    let mut obstacles = Vec::new();
+    for ((Member { node, role, is_alive }, login), result) in members.into_iter().zip(&results) {
+        let Err(error) = result else { continue };
+        let status = match login {
+            Ok(login) => login.state.status().cloned(),
+            Err(_) if is_alive => cluster.entry.status_of(node).ok(),
+            Err(_) => None,
+        };
+        match status {
+            Some(status) if status.config_version.path.is_none() => {
+                match check_joined(node, role, &status, targets, new) {
+                    Some(reason) => obstacles.push(obstacle_on(node, reason)),
+                    None => skipped.add(node, "runs with --join, and has no file"),
+                }
+            }
+            Some(status) if can_do_without(role, &status, &history, new) => {
+                skipped.add(node, "not reached, and does not need the change");
+            }
+            _ => obstacles.push(obstacle_on(node, error)),
         }
-        status => Inspection::Unreached(error, status.map(Box::new)),
     }
+    Ok(obstacles)
 }
 
-fn inspect_machine(
-    cluster: &Cluster<'_>,
-    Member { node, role, .. }: Member,
-    Login { machine, status }: Login,
-    new: &NewFile,
-) -> Result<Inspection, Error> {
-    let (state, path) = match status {
-        Ok(status) => match status.config_version.path.clone() {
-            Some(path) => (NodeState::Running(Box::new(status)), path),
-            None => return Ok(Inspection::Joined(Encryption::in_effect(&status.gossip))),
-        },
-        Err(reason) => match service_property(&machine, "ActiveState")?.as_str() {
-            "inactive" => (NodeState::Stopped, SEARCH_PATHS[1].to_owned()),
-            "failed" | "activating" => (NodeState::Failed, SEARCH_PATHS[1].to_owned()),
-            _ => return Err(Error::Failed(reason)),
-        },
-    };
-
-    let Some(file) = machine.read(&path)? else {
-        return Err(Error::Failed(format!("{path} is missing or empty.")));
-    };
-    let previous = machine.read(&previous_path(&path))?;
-    let marker = machine.read(&marker_path(&path))?;
-    let marker = marker.map(|json| serde_json::from_slice(&json).unwrap_or_default());
-    let mut installation = Installation { node, role, state, path, file, previous, marker };
-
-    // Only the node can tell whether a file that was just edited in place needs a restart.
-    if installation.file == new.bytes
-        && let Some(status) = installation.status()
-        && Versions::collect([&installation]).running(status).is_none()
-    {
-        cluster.environment.sleep(FILE_WATCH_DELAY);
-        installation.state = NodeState::Running(Box::new(machine.status()?));
-    }
-    Ok(Inspection::Installed(machine, Box::new(installation)))
-}
-
-fn service_property(machine: &Machine, name: &str) -> Result<String, Error> {
-    let properties = machine.text(Request::Service)?;
-    let value = properties.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-    Ok(value.unwrap_or_default().to_owned())
-}
-
-/// Returns whether the new file no longer admits a non-voter as a member.
-fn would_expel(
+/// Describes how the new file would cut off a node that runs with `--join`.
+fn check_joined(
     node: NodeId,
-    installations: &[&Installation],
-    versions: &Versions<'_>,
+    role: Role,
+    status: &StatusResponse,
+    targets: &[Target],
     new: &NewFile,
-) -> bool {
+) -> Option<String> {
+    if !Encryption::in_effect(&status.gossip)
+        .understands(Encryption::configured(&new.config.gossip))
+    {
+        return Some(format!(
+            "it runs with --join, and would be cut off until you restart it, as in {GUIDE}."
+        ));
+    }
+
     let admits = |config: &Config| config.membership.open || config.hosts.contains_key(&node);
-    let mut in_effect =
-        installations.iter().filter_map(|installation| versions.in_effect(installation));
-    in_effect.any(admits) && !admits(&new.config)
+    let mut in_effect = targets.iter().flat_map(|target| &target.installation.in_effect);
+    let would_expel = role != Role::Voter && in_effect.any(admits) && !admits(&new.config);
+    let reason = "it runs with --join, and the new file would cut it off. List it under `hosts`, or \
+                  set `membership.open: true`.";
+    would_expel.then(|| reason.to_owned())
 }
 
 /// Returns whether a non-voter would behave the same with the new file as it does now.
 fn can_do_without(
     role: Role,
     status: &StatusResponse,
-    versions: &Versions<'_>,
+    history: &History<'_>,
     new: &NewFile,
 ) -> bool {
     role != Role::Voter
         && Encryption::in_effect(&status.gossip) == Encryption::configured(&new.config.gossip)
-        && versions
+        && history
             .running(status)
             .is_some_and(|(_, old)| !plan::needs_restart(old, &new.config, role))
 }
 
 /// Prints the difference between the new file and each of the installed ones.
-fn print_differences(
-    cluster: &Cluster<'_>,
-    installations: &[&Installation],
-    versions: &Versions<'_>,
-    new: &NewFile,
-) {
-    let mut nodes_by_file: BTreeMap<Vec<u8>, Vec<NodeId>> = BTreeMap::new();
-    for installation in installations {
-        let is_edited_in_place = installation.file == new.bytes && installation.marker.is_none();
-        let file = if is_edited_in_place {
-            versions.fallback(installation, new)
-        } else {
-            installation.file.clone()
-        };
-        let is_applied =
-            is_edited_in_place && plan::action(installation, versions, new) == Action::Nothing;
-        if file != new.bytes && !is_applied {
-            nodes_by_file.entry(file).or_default().push(installation.node);
+fn print_differences(cluster: &Cluster<'_>, targets: &[Target], new: &NewFile) {
+    let mut nodes_by_file: BTreeMap<&[u8], Vec<NodeId>> = BTreeMap::new();
+    for Target { installation, action, .. } in targets {
+        let Installation { node, file, restore, progress, .. } = installation;
+        let old = if *progress == Progress::HasFile { restore } else { file };
+        if *old != new.bytes && *action != Action::Nothing {
+            nodes_by_file.entry(old).or_default().push(*node);
         }
     }
 
@@ -274,7 +177,7 @@ fn print_differences(
     let decode = |file: &[u8]| text::decode(file).unwrap_or_default().replace("\r\n", "\n");
     let new_text = decode(&new.bytes);
     for (file, nodes) in nodes_by_file {
-        let old_text = decode(&file);
+        let old_text = decode(file);
         let old_name = format!("the file on {}", format_list(&nodes));
         let difference = TextDiff::from_lines(&old_text, &new_text)
             .unified_diff()
@@ -287,15 +190,15 @@ fn print_differences(
 }
 
 /// Lists the changes that a rollout cannot make safely, each once.
-fn check_changes(targets: &[Target], versions: &Versions<'_>, new: &NewFile) -> Vec<String> {
+fn check_changes(targets: &[Target], new: &NewFile) -> Vec<String> {
     let mut obstacles = Vec::new();
     for Target { installation, .. } in targets {
-        let old = versions.in_effect(installation);
+        let old = installation.in_effect.as_ref();
         if let Some(old) = old {
             obstacles.extend(plan::unsafe_changes(installation.node, old, &new.config));
         }
 
-        let encryption = match installation.status() {
+        let encryption = match installation.state.status() {
             Some(status) => Some(Encryption::in_effect(&status.gossip)),
             None => old.map(|old| Encryption::configured(&old.gossip)),
         };
@@ -311,25 +214,18 @@ fn check_changes(targets: &[Target], versions: &Versions<'_>, new: &NewFile) -> 
 }
 
 /// Reports edits on the machines that the rollout would overwrite or could not judge.
-fn check_installed_files(
-    installations: &[&Installation],
-    versions: &Versions<'_>,
-    new: &NewFile,
-) -> Option<String> {
-    if !plan::files_agree(installations, new) {
-        return Some(
-            "the installed files differ between machines, as shown above. To overwrite them all, add \
-             `--force`."
-                .to_owned(),
-        );
+fn check_installed_files(targets: &[Target]) -> Option<String> {
+    let mut installations = targets.iter().map(|target| &target.installation);
+    if installations.clone().any(|installation| installation.progress == Progress::Diverged) {
+        let reason = "the installed files differ between machines, as shown above. To overwrite them \
+                      all, add `--force`.";
+        return Some(reason.to_owned());
     }
 
-    let edited = installations.iter().find(|installation| {
+    let edited = installations.find(|installation| {
         installation.role == Role::Voter
-            && installation.file == new.bytes
-            && installation.marker.is_none()
-            && installation.has_unapplied_changes()
-            && installation.status().is_some_and(|status| versions.running(status).is_none())
+            && installation.progress == Progress::HasFile
+            && installation.runs_lost_file
     })?;
     Some(format!(
         "{} already has the new file, and no machine has the one that its node is running with. The \
@@ -363,40 +259,34 @@ fn check_privacy(targets: &[Target], new: &NewFile) -> Option<String> {
     ))
 }
 
-/// Has each machine check that it would work with the new file.
-fn check_on_machines(
-    targets: &[Target],
-    versions: &Versions<'_>,
-    new: &NewFile,
-    overrides: Overrides,
-) -> Vec<String> {
-    let results = in_parallel(targets, |target| {
-        if matches!(target.action, Action::Nothing | Action::Finish) {
-            return Ok(Vec::new());
-        }
-
-        let node = target.machine.node;
-        let rings = check_machine(target, new).map_err(|error| obstacle_on(node, error))?;
-        if !overrides.force {
-            check_health(target, versions, new).map_err(|error| {
-                format!(
-                    "{node}: the new health check fails, although this machine is healthy: {error}\n\
-                     To install it anyway, add `--force`."
-                )
-            })?;
-        }
-        Ok(rings)
+/// Has each machine check that it would work with the new file, and prints each of their warnings once.
+fn check_on_machines(cluster: &Cluster<'_>, plan: &mut Plan, new: &NewFile) -> Vec<String> {
+    let results = in_parallel(&plan.targets, |target| match target.action {
+        Action::Nothing | Action::Finish => Ok((String::new(), Vec::new())),
+        _ => Ok::<_, Error>((check_machine(target, new)?, keys_to_load(target, new)?)),
     });
 
     let mut obstacles = Vec::new();
     let mut rings = Vec::new();
-    for (target, result) in targets.iter().zip(results) {
-        rings.extend(target.installation.status().map(|status| status.gossip.keys.clone()));
+    let mut warnings: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
+    for (Target { installation, .. }, result) in plan.targets.iter().zip(results) {
+        rings.extend(installation.state.status().map(|status| status.gossip.keys.clone()));
         match result {
-            Ok(ring) => rings.push(ring),
-            Err(obstacle) => obstacles.push(obstacle),
+            Ok((report, ring)) => {
+                rings.push(ring);
+                for warning in warnings_in(&report) {
+                    warnings.entry(warning).or_default().push(installation.node);
+                }
+            }
+            Err(error) => obstacles.push(obstacle_on(installation.node, error)),
         }
     }
+
+    warnings.retain(|warning, _| !new.warnings.contains(warning));
+    for (warning, nodes) in &warnings {
+        cluster.environment.print(&format!("warning: on {}: {warning}", format_list(nodes)));
+    }
+    plan.has_warnings = !warnings.is_empty();
     if new.config.gossip.key_file.is_some() && !plan::keys_agree(&rings) {
         obstacles.push(
             "the machines' gossip keys differ from each other or from those in use, so nodes would be \
@@ -407,14 +297,21 @@ fn check_on_machines(
     obstacles
 }
 
-/// Checks that a machine can take the new file, and returns the IDs of the keys that it would load.
-fn check_machine(target: &Target, new: &NewFile) -> Result<Vec<String>, Error> {
+/// Returns the warnings in the output of `check`, which wraps them.
+fn warnings_in(report: &str) -> Vec<String> {
+    let unwrapped = report.replace(&format!("\n{:INDENT$}", ""), " ");
+    let warnings = unwrapped.lines().filter_map(|line| line.strip_prefix("warning"));
+    warnings.map(|warning| sanitize(warning.trim())).collect()
+}
+
+/// Checks that a machine can take the new file, and returns the output of `check`.
+fn check_machine(target: &Target, new: &NewFile) -> Result<String, Error> {
     let Target { machine, installation, action, .. } = target;
     if *action == Action::Restart
-        && let Some(status) = installation.status()
+        && let Some(status) = installation.state.status()
     {
         let main_pid = status.supervisor_pid.unwrap_or(status.pid).to_string();
-        if !service_property(machine, "MainPID").is_ok_and(|pid| pid == main_pid) {
+        if !machine.service_property("MainPID").is_ok_and(|pid| pid == main_pid) {
             let reason = "its node is not the systemd service ringrift-p2p, so you have to copy the \
                           file and restart the node yourself.";
             return Err(Error::Failed(reason.to_owned()));
@@ -422,16 +319,29 @@ fn check_machine(target: &Target, new: &NewFile) -> Result<Vec<String>, Error> {
     }
 
     machine.run(Request::CheckWritable(&installation.path))?;
-    match machine.run(Request::CheckConfig { path: &installation.path, contents: &new.bytes }) {
+    match machine.text(Request::CheckConfig { path: &installation.path, contents: &new.bytes }) {
         Err(Error::Failed(reason)) => {
-            return Err(Error::Failed(format!("{reason}\nCorrect the file, or that machine.")));
+            Err(Error::Failed(format!("{reason}\nCorrect the file, or that machine.")))
         }
-        result => result?,
+        result => result,
     }
+}
 
+/// Returns the IDs of the keys that a node would load with the new file. The key file is read only if
+/// the node cannot tell, because sudo may record what a session reads.
+fn keys_to_load(target: &Target, new: &NewFile) -> Result<Vec<String>, Error> {
+    let Target { machine, installation, .. } = target;
     let Some(key_file) = new.config.gossip.key_file.as_deref().and_then(Path::to_str) else {
         return Ok(Vec::new());
     };
+    if let Some(status) = installation.state.status()
+        && let Some(old) = &installation.in_effect
+        && old.gossip.key_file == new.config.gossip.key_file
+        && !status.gossip.keys.is_empty()
+    {
+        return Ok(status.gossip.keys_in_file.clone());
+    }
+
     // `check` has judged a file that only the service can see.
     let Some(contents) = machine.read(key_file)? else { return Ok(Vec::new()) };
     match Keyring::from_bytes(Path::new(key_file), &contents) {
@@ -440,21 +350,65 @@ fn check_machine(target: &Target, new: &NewFile) -> Result<Vec<String>, Error> {
     }
 }
 
-fn check_health(target: &Target, versions: &Versions<'_>, new: &NewFile) -> Result<(), Error> {
-    let Target { machine, installation, .. } = target;
-    if let Some(status) = installation.status()
-        && let Some(check) = &new.config.health
-        && plan::must_pass_check(status, versions.in_effect(installation), &new.config)
-    {
-        return machine.run(Request::CheckHealth { check, node: machine.node, pid: status.pid });
+/// Runs the new health check on the machines on which it must pass.
+fn check_health(targets: &[Target], leader: &StatusResponse, new: &NewFile) -> Vec<String> {
+    let obstacles = in_parallel(targets, |Target { machine, installation, action }| {
+        let check = new.config.health.as_ref()?;
+        let pid = installation.state.status()?.pid;
+        if *action != Action::Restart || !plan::must_pass_check(installation, leader, &new.config) {
+            return None;
+        }
+
+        let node = machine.node;
+        let error = machine.run(Request::CheckHealth { check, node, pid }).err()?;
+        Some(format!(
+            "{node}: the new health check fails, although this machine is healthy: {error}\n\
+             To install it anyway, add `--force`."
+        ))
+    });
+    obstacles.into_iter().flatten().collect()
+}
+
+/// Returns whether the leader's work will still run somewhere. Fails if not, unless that is overridden.
+fn check_work(
+    targets: &[Target],
+    leader: &StatusResponse,
+    new: &NewFile,
+    overrides: Overrides,
+) -> Result<bool, String> {
+    let Some(work) = leader_work(leader) else { return Ok(true) };
+    // Work that is failing cannot be lost, and this may be its repair.
+    if !matches!(work.state, WorkState::Serving | WorkState::Stopped) {
+        return Ok(true);
     }
-    Ok(())
+    let target = targets
+        .iter()
+        .find(|target| leader.leader_id.as_deref() == Some(target.machine.node.as_str()));
+    let Some(Target { installation, action: Action::Restart, .. }) = target else {
+        return Ok(true);
+    };
+
+    if work.program.is_none()
+        && installation.in_effect.as_ref().is_some_and(|old| plan::removes_work(old, &new.config))
+    {
+        let obstacle = "the new file removes the leader's work. If you mean to, add `--force`.";
+        return if overrides.force { Ok(false) } else { Err(obstacle.to_owned()) };
+    }
+    if work.program.is_some()
+        && let Some(successor) = plan::successor_without_program(leader)
+    {
+        let obstacle = format!(
+            "{successor} would take over, but lacks the leader's program, which would then run \
+             nowhere. Give it the same `setup -- COMMAND`. {ALLOW_OUTAGE}"
+        );
+        return if overrides.allow_outage { Ok(false) } else { Err(obstacle) };
+    }
+    Ok(true)
 }
 
 /// Fails unless the cluster has a leader, and keeps one while each voter restarts.
-fn check_spare(cluster: &Cluster<'_>, targets: &[Target]) -> Result<(), Error> {
-    let voters = cluster.entry.voters()?;
-    if voters.leader_id.is_none() && targets.iter().any(|target| target.action != Action::Nothing) {
+fn check_spare(monitor: &Monitor<'_>, targets: &[Target], health: &Health) -> Result<(), Error> {
+    if !health.has_leader {
         return Err(Error::Failed("the cluster has no leader.".to_owned()));
     }
 
@@ -470,12 +424,10 @@ fn check_spare(cluster: &Cluster<'_>, targets: &[Target]) -> Result<(), Error> {
         return Ok(());
     }
 
-    let mut indispensable = Vec::new();
-    for target in targets.iter().filter(|target| target.action == Action::Restart) {
-        if voters.indispensable.iter().any(|voter| voter == target.machine.node.as_str()) {
-            indispensable.push(target.machine.node);
-        }
-    }
+    let voters = monitor.indispensable()?;
+    let restarts = targets.iter().filter(|target| target.action == Action::Restart);
+    let mut indispensable: Vec<NodeId> = restarts.map(|target| target.machine.node).collect();
+    indispensable.retain(|node| voters.contains(&node.to_string()));
     if indispensable.is_empty() {
         return Ok(());
     }
@@ -484,17 +436,4 @@ fn check_spare(cluster: &Cluster<'_>, targets: &[Target]) -> Result<(), Error> {
          `ringrift-p2p voters`.",
         format_list(&indispensable)
     )))
-}
-
-fn observe_health(cluster: &Cluster<'_>) -> Result<Health, Error> {
-    poll(cluster.environment, SUMMARY_TIMEOUT, || {
-        let status = cluster.entry.status()?;
-        if status.leader_id.is_none() {
-            return Ok(Health::observe(&status, &LocksResponse::default()));
-        }
-        if leader_work(&status).is_none() {
-            return Err(Error::Failed("it has no report from the leader".to_owned()));
-        }
-        Ok(Health::observe(&status, &cluster.entry.locks()?))
-    })
 }

@@ -14,6 +14,9 @@ pub(super) struct Health {
     pub(super) has_leader: bool,
     /// Whether the leader's work served, or there was none.
     work: bool,
+    /// Whether there was work, and it served.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    was_serving: bool,
     /// How long its program had been running, up to [`SETTLING_TIME`].
     settled_seconds: f64,
     /// The voters that passed their own health check.
@@ -31,6 +34,7 @@ impl Health {
             has_leader: status.leader_id.is_some(),
             work: work
                 .is_some_and(|work| matches!(work.state, WorkState::Serving | WorkState::Idle)),
+            was_serving: work.is_some_and(|work| work.state == WorkState::Serving),
             settled_seconds: running_seconds(status)
                 .unwrap_or(0.0)
                 .min(SETTLING_TIME.as_secs_f64()),
@@ -49,6 +53,18 @@ impl Health {
             }
         }
         health
+    }
+
+    /// Also expects the leader's work to be as healthy as it was `earlier`.
+    pub(super) fn expect_work_of(&mut self, earlier: &Self) {
+        self.work |= earlier.work;
+        self.was_serving |= earlier.was_serving;
+    }
+
+    /// Expects nothing of the leader's work, because the operator has agreed to lose it.
+    pub(super) fn waive_work(&mut self) {
+        self.work = false;
+        self.was_serving = false;
     }
 
     /// Checks the status of a node that has been restarted.
@@ -77,8 +93,11 @@ impl Health {
     ) -> Result<(), String> {
         if self.work {
             let work = leader_work(status).ok_or("the leader has not reported on its work")?;
+            let leader = status.leader_id.as_deref().unwrap_or_default();
+            if work.state == WorkState::Idle && self.was_serving {
+                return Err(format!("{leader} leads, but has no work to run"));
+            }
             if !matches!(work.state, WorkState::Serving | WorkState::Idle | WorkState::Stopped) {
-                let leader = status.leader_id.as_deref().unwrap_or_default();
                 let reason = work.reason.as_deref().unwrap_or("its work does not serve");
                 return Err(format!("{leader} leads, but {reason}"));
             }
@@ -112,6 +131,11 @@ pub(super) fn leader_work(status: &StatusResponse) -> Option<&WorkSummary> {
         return None;
     }
     summary.work.as_ref()
+}
+
+/// Returns whether the work does not serve yet, but is within its allowance.
+pub(super) fn is_starting(work: &WorkSummary) -> bool {
+    work.unserved_seconds.is_some_and(|seconds| seconds < work.allowance_seconds)
 }
 
 /// Returns the age of the current run of the leader's program.

@@ -1,12 +1,13 @@
 //! `rollout config`: installs a configuration file on every machine, and restarts the nodes that need it.
 //!
-//! `check` inspects the machines, `plan` decides what each needs, and `apply` does it. After each
-//! step, `monitor` waits until `health` finds the work as healthy as before. `markers` lets a later
-//! run continue after an interruption.
+//! `inspect` classifies the machines, `plan` decides what each needs, `check` looks for obstacles, and
+//! `apply` does it. After each step, `monitor` waits until `health` finds the work as healthy as before.
+//! `markers` lets a later run continue after an interruption.
 
 mod apply;
 mod check;
 mod health;
+mod inspect;
 mod markers;
 mod monitor;
 mod plan;
@@ -16,10 +17,10 @@ use ringrift_wire::NodeId;
 use std::path::Path;
 
 use self::apply::Rollout;
-use self::check::Plan;
-use self::plan::Action;
+use self::markers::Backup;
+use self::plan::{Action, Plan, Target};
 use super::Options;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, NodeState};
 use super::machine::Environment;
 use crate::config::{self, Config};
 use crate::exit::Failure;
@@ -31,6 +32,8 @@ pub struct NewFile {
     warnings: Vec<String>,
     /// Whether other users cannot read it, so that it may contain passwords.
     is_private: bool,
+    /// Where each machine keeps the file that this one replaces.
+    backup: Backup,
 }
 
 impl NewFile {
@@ -41,16 +44,20 @@ impl NewFile {
     pub fn parse(path: &Path, bytes: Vec<u8>, is_private: bool) -> Result<Self, Failure> {
         let loaded = config::parse_file(path, &bytes)?;
         let warnings = loaded.warnings.iter().map(ToString::to_string).collect();
-        Ok(Self { bytes, config: loaded.config, warnings, is_private })
+        // A previous file must not be overwritten by its own rollout, which may have to be repeated.
+        let is_undo = path.extension().is_some_and(|extension| extension == "previous");
+        let backup = if is_undo { Backup::Undone } else { Backup::Previous };
+        Ok(Self { bytes, config: loaded.config, warnings, is_private, backup })
     }
 }
 
 /// The checks that the operator has waived.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Overrides {
-    /// The installed files may differ, and the new health check may fail.
+    /// The installed files may differ, the new health check may fail, and the work may be starting or
+    /// be removed.
     pub force: bool,
-    /// Voters may restart although the cluster cannot spare them.
+    /// Voters may restart although the cluster cannot spare them, or the next leader lacks the program.
     pub allow_outage: bool,
 }
 
@@ -65,7 +72,9 @@ pub fn run(
     file: &NewFile,
     overrides: Overrides,
 ) -> Result<(), Failure> {
-    print_warnings(environment, file);
+    for warning in &file.warnings {
+        environment.print(&format!("warning: {warning}"));
+    }
 
     let cluster = Cluster::survey(environment, options)?;
     // A typing error must not restart the machine that was to be left out.
@@ -78,23 +87,26 @@ pub fn run(
     print_plan(environment, &plan);
 
     if plan.targets.iter().all(|target| target.action == Action::Nothing) {
-        environment.print("Every machine already has this file.");
+        environment.print("Every machine that was checked already has this file.");
     } else if options.dry_run {
         environment.print("\nThe checks have passed. Nothing has changed, because of --dry-run.");
     } else {
-        let summary = Rollout::new(&cluster, &plan, file, overrides).run()?;
-        environment.print(&summary);
-        // A misspelt key has no effect, and its warning has scrolled away by now.
-        print_warnings(environment, file);
+        environment.print(&Rollout::new(&cluster, &plan, file, overrides).run()?);
+        if plan.has_warnings || !file.warnings.is_empty() {
+            environment.print("Read the warnings above.");
+        }
+    }
+    for Target { installation, .. } in &plan.targets {
+        if matches!(installation.state, NodeState::Silent) && !options.dry_run {
+            environment.print(&format!(
+                "{} does not answer, so only its file is up to date. Start its node, or restart its \
+                 container.",
+                installation.node
+            ));
+        }
     }
     plan.skipped.print(environment);
     Ok(())
-}
-
-fn print_warnings(environment: &dyn Environment, file: &NewFile) {
-    for warning in &file.warnings {
-        environment.print(&format!("warning: {warning}"));
-    }
 }
 
 fn print_plan(environment: &dyn Environment, plan: &Plan) {

@@ -1,28 +1,38 @@
-//! Watches the cluster from its leader while a rollout restarts the nodes.
+//! Watches the cluster from its leader before and during a rollout.
 
 use core::time::Duration;
 use ringrift_client::api::{LocksResponse, StatusResponse};
 
-use super::check::{Plan, Target};
+use super::health::{Health, is_starting, leader_work};
+use super::plan::Target;
+use crate::config::Config;
 use crate::rollout::cluster::{Cluster, Role};
-use crate::rollout::machine::{Error, Machine, poll};
+use crate::rollout::machine::{Error, Machine, POLL_INTERVAL, poll};
+use crate::state::leader_work::allowance;
 
 /// How long the work may be unhealthy before the operator is told what the rollout is waiting for.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
+/// How long a new leader may take to report on its work, and the voters to learn of a restart.
+pub(super) const SUMMARY_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(super) struct Monitor<'a> {
-    pub(super) cluster: &'a Cluster<'a>,
-    pub(super) plan: &'a Plan,
+    cluster: &'a Cluster<'a>,
+    targets: &'a [Target],
     /// How long a node, or the work, may take to come up.
-    pub(super) start_timeout: Duration,
+    start_timeout: Duration,
 }
 
-impl Monitor<'_> {
+impl<'a> Monitor<'a> {
+    pub(super) fn new(cluster: &'a Cluster<'a>, targets: &'a [Target], config: &Config) -> Self {
+        Self { cluster, targets, start_timeout: allowance(config, config.max_lease()) }
+    }
+
     /// Returns the leader's machine and status. If the leader is left out, returns those of another
     /// node that knows it.
     pub(super) fn leader(&self) -> Result<(&Machine, StatusResponse), Error> {
         let mut machines = vec![&*self.cluster.entry];
-        for target in &self.plan.targets {
+        for target in self.targets {
             if target.installation.role == Role::Voter {
                 machines.push(&target.machine);
             }
@@ -48,6 +58,40 @@ impl Monitor<'_> {
         Err(error)
     }
 
+    /// Returns the leader's status and what is healthy now. With `awaits_start`, first waits for work
+    /// that is starting, which would otherwise count as broken, and so go unguarded.
+    pub(super) fn observe(&self, awaits_start: bool) -> Result<(StatusResponse, Health), Error> {
+        let environment = self.cluster.environment;
+        let mut has_announced = false;
+        loop {
+            let (status, locks) = match poll(environment, SUMMARY_TIMEOUT, || self.report()) {
+                Err(Error::Failed(_)) if self.leader().is_err() => {
+                    (self.cluster.entry.status()?, LocksResponse::default())
+                }
+                result => result?,
+            };
+            // The allowance spans successive leaders, so this ends.
+            if !awaits_start || !leader_work(&status).is_some_and(is_starting) {
+                let health = Health::observe(&status, &locks);
+                return Ok((status, health));
+            }
+
+            if !core::mem::replace(&mut has_announced, true) {
+                environment
+                    .print("Waiting for the work, which is starting. To skip this, add `--force`.");
+            }
+            environment.sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn report(&self) -> Result<(StatusResponse, LocksResponse), Error> {
+        let (machine, status) = self.leader()?;
+        if leader_work(&status).is_none() {
+            return Err(Error::Failed(format!("{} has no report from the leader", machine.node)));
+        }
+        Ok((status, machine.locks()?))
+    }
+
     /// Returns the voters without any one of which there would be no leader.
     pub(super) fn indispensable(&self) -> Result<Vec<String>, Error> {
         let (machine, _) = self.leader()?;
@@ -59,15 +103,17 @@ impl Monitor<'_> {
         machine.locks()
     }
 
-    /// Waits until a restarted node responds and, with `expects_leader`, is part of the cluster again.
-    pub(super) fn wait_for_node(&self, target: &Target, expects_leader: bool) -> Result<(), Error> {
+    /// Waits until a restarted node responds. If there should be a leader, the node must also be part of
+    /// the cluster again, with the `health` that it had.
+    pub(super) fn wait_for_node(
+        &self,
+        target: &Target,
+        health: Option<&Health>,
+    ) -> Result<(), Error> {
         poll(self.cluster.environment, self.start_timeout, || {
             let status = target.machine.status()?;
-            if !expects_leader {
-                return Ok(());
-            }
-
-            self.plan.health.check_node(&status).map_err(Error::Failed)?;
+            let Some(health) = health else { return Ok(()) };
+            health.check_node(&status).map_err(Error::Failed)?;
             self.check_heard(target)
         })
     }
@@ -88,11 +134,10 @@ impl Monitor<'_> {
         }
     }
 
-    /// Waits until the work is as healthy as before. With `must_settle`, its program must also have run
+    /// Waits until the work is as `health` describes. With `must_settle`, its program must also have run
     /// for a while.
-    pub(super) fn wait_for_work(&self, must_settle: bool) -> Result<(), Error> {
+    pub(super) fn wait_for_work(&self, health: &Health, must_settle: bool) -> Result<(), Error> {
         let environment = self.cluster.environment;
-        let health = &self.plan.health;
         if !health.has_leader {
             return Ok(());
         }

@@ -1,21 +1,70 @@
 //! Decides what a new file requires of each machine, and whether a rollout can install it safely.
 
 use ringrift_client::api::summary::WorkState;
-use ringrift_client::api::{GossipKeys, LockInfo, LocksResponse, ProblemCode, StatusResponse};
+use ringrift_client::api::{GossipKeys, LockInfo, LocksResponse, StatusResponse};
 use ringrift_proto::election::longest_lease;
 use ringrift_wire::NodeId;
-use std::path::Path;
+use std::sync::Arc;
 
 use super::NewFile;
-use super::health::leader_work;
-use super::markers::Marker;
+use super::health::{Health, leader_work};
+use super::inspect::Installation;
 use crate::config::{self, Config, DEFAULT_PORT, GossipConfig, HealthCheck, PlaintextPolicy};
 use crate::rollout::GUIDE;
-use crate::rollout::cluster::Role;
-use crate::rollout::machine::is_drained;
+use crate::rollout::cluster::{NodeState, Role, Skipped};
+use crate::rollout::machine::{Access, Error, Machine, Request, is_drained};
+use crate::state::leader_work::WorkPart;
 
 /// A lock with at least this TTL outlasts a restart of its holder's node, with a wide margin.
 const SAFE_TTL_SECONDS: f64 = 10.0;
+
+/// A rollout that has passed its checks.
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) targets: Vec<Target>,
+    pub(super) skipped: Skipped,
+    /// What must stay healthy after each step.
+    pub(super) health: Health,
+    /// What must be healthy in the end. That includes work which an unfinished rollout has broken.
+    pub(super) final_health: Health,
+    pub(super) has_warnings: bool,
+}
+
+impl Plan {
+    /// Decides what must stay healthy, given what is healthy now.
+    pub(super) fn expect(&mut self, health: Health, new: &NewFile, keeps_work: bool) {
+        self.health = health.clone();
+        self.final_health = health;
+        for marker in self.targets.iter().flat_map(|target| &target.installation.marker) {
+            if marker.new_hash == new.config.hash {
+                self.health = marker.health.clone();
+                self.final_health = marker.health.clone();
+                break;
+            }
+            // This file may be the repair, so the work need not serve until every node has it.
+            self.final_health.expect_work_of(&marker.health);
+        }
+        if !keeps_work {
+            self.health.waive_work();
+            self.final_health.waive_work();
+        }
+    }
+}
+
+/// A machine that has a configuration file.
+pub(super) struct Target {
+    pub(super) machine: Arc<Machine>,
+    pub(super) installation: Installation,
+    pub(super) action: Action,
+}
+
+impl Target {
+    /// Writes a file with the owner and the permissions of the machine's configuration.
+    pub(super) fn write(&self, path: &str, contents: &[u8]) -> Result<(), Error> {
+        let access = Access::Like(&self.installation.path);
+        self.machine.run(Request::Write { path, contents, access })
+    }
+}
 
 /// What a machine needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,108 +125,8 @@ impl Encryption {
     }
 }
 
-/// The state of a machine's node.
-#[derive(Clone, Debug)]
-pub(super) enum NodeState {
-    Running(Box<StatusResponse>),
-    /// An operator has stopped the service, so it stays stopped.
-    Stopped,
-    /// The service fails to start, perhaps because of its file.
-    Failed,
-}
-
-/// What a rollout has found on one machine.
-#[derive(Clone, Debug)]
-pub(super) struct Installation {
-    pub(super) node: NodeId,
-    pub(super) role: Role,
-    pub(super) state: NodeState,
-    /// The path of its configuration file.
-    pub(super) path: String,
-    pub(super) file: Vec<u8>,
-    pub(super) previous: Option<Vec<u8>>,
-    pub(super) marker: Option<Marker>,
-}
-
-impl Installation {
-    pub(super) fn status(&self) -> Option<&StatusResponse> {
-        match &self.state {
-            NodeState::Running(status) => Some(status),
-            NodeState::Stopped | NodeState::Failed => None,
-        }
-    }
-
-    /// Returns whether the node has noticed that its file has changes which it has not applied.
-    pub(super) fn has_unapplied_changes(&self) -> bool {
-        let mut problems = self.status().into_iter().flat_map(|status| &status.problems);
-        problems.any(|problem| problem.code() == Some(ProblemCode::FileChanged))
-    }
-}
-
-/// The valid files that the machines have, or have had. A node reports only the hash of the file that
-/// it is running with, which may have been replaced on its own machine.
-pub(super) struct Versions<'a>(Vec<(&'a [u8], Config)>);
-
-impl<'a> Versions<'a> {
-    pub(super) fn collect(installations: impl IntoIterator<Item = &'a Installation>) -> Self {
-        let mut versions = Self(Vec::new());
-        for installation in installations {
-            for bytes in [&installation.file].into_iter().chain(&installation.previous) {
-                if versions.config_of(bytes).is_none()
-                    && let Some(config) = parse(bytes)
-                {
-                    versions.0.push((bytes, config));
-                }
-            }
-        }
-        versions
-    }
-
-    fn config_of(&self, file: &[u8]) -> Option<&Config> {
-        self.0.iter().find(|(bytes, _)| *bytes == file).map(|(_, config)| config)
-    }
-
-    /// Returns the file that a node is running with, and its configuration.
-    pub(super) fn running(&self, status: &StatusResponse) -> Option<&(&'a [u8], Config)> {
-        self.0.iter().find(|(_, config)| config.hash == status.config_version.hash)
-    }
-
-    /// Returns the configuration in effect on a machine, as far as it is known.
-    pub(super) fn in_effect(&self, installation: &Installation) -> Option<&Config> {
-        match installation.status().and_then(|status| self.running(status)) {
-            Some((_, config)) => Some(config),
-            None => self.config_of(&installation.file),
-        }
-    }
-
-    /// Returns the file to put back on a machine if the rollout fails.
-    pub(super) fn fallback(&self, installation: &Installation, new: &NewFile) -> Vec<u8> {
-        if installation.marker.is_some()
-            && let Some(previous) = &installation.previous
-        {
-            return previous.clone();
-        }
-
-        // The operator may have edited the installed file in place.
-        if installation.file == new.bytes
-            && let Some((bytes, _)) = installation.status().and_then(|status| self.running(status))
-        {
-            return bytes.to_vec();
-        }
-        installation.file.clone()
-    }
-}
-
-pub(super) fn parse(file: &[u8]) -> Option<Config> {
-    config::parse_file(Path::new(""), file).ok().map(|loaded| loaded.config)
-}
-
 /// Decides what a machine needs.
-pub(super) fn action(
-    installation: &Installation,
-    versions: &Versions<'_>,
-    new: &NewFile,
-) -> Action {
+pub(super) fn action(installation: &Installation, new: &NewFile) -> Action {
     let without_restart = if installation.file != new.bytes {
         Action::Install
     } else if installation.marker.is_some() {
@@ -187,17 +136,16 @@ pub(super) fn action(
     };
     let status = match &installation.state {
         NodeState::Running(status) => status,
-        NodeState::Stopped => return without_restart,
+        NodeState::Silent => return without_restart,
         NodeState::Failed => return Action::Restart,
     };
 
     if status.config_version.hash != new.config.hash {
         let is_pending = installation.marker.as_ref().is_some_and(|marker| marker.needs_restart);
-        let is_unknown = versions.running(status).is_none() && installation.has_unapplied_changes();
         let role = effective_role(installation.role, status);
-        let current = versions.in_effect(installation);
+        let current = installation.in_effect.as_ref();
         if is_pending
-            || is_unknown
+            || installation.runs_lost_file
             || current.is_none_or(|old| needs_restart(old, &new.config, role))
         {
             return Action::Restart;
@@ -252,16 +200,10 @@ pub(super) fn needs_restart(old: &Config, new: &Config, role: Role) -> bool {
     equivalent != *new
 }
 
-/// Returns whether the installed files are all the same, except for the effects of an unfinished
-/// rollout: some machines may have the new file, or one that has replaced the others'.
-pub(super) fn files_agree(installations: &[&Installation], new: &NewFile) -> bool {
-    // A machine that has just been installed may have a pasted copy of the new file.
-    let is_new = |file: &[u8]| file.trim_ascii_end() == new.bytes.trim_ascii_end();
-    let outdated: Vec<_> = installations.iter().filter(|other| !is_new(&other.file)).collect();
-    let is_common_origin = |file: &Vec<u8>| {
-        outdated.iter().all(|other| other.file == *file || other.previous.as_ref() == Some(file))
-    };
-    outdated.is_empty() || outdated.iter().any(|installation| is_common_origin(&installation.file))
+/// Returns whether `new` lists other machines than `old`, and changes nothing else.
+pub(super) fn changes_only_machines(old: &Config, new: &Config) -> bool {
+    let relisted = Config { voters: new.voters.clone(), hosts: new.hosts.clone(), ..old.clone() };
+    relisted != *old && !needs_restart(&relisted, new, Role::Voter)
 }
 
 /// Lists the changes from `old` to `new` that no rolling restart of `node` can make safely.
@@ -319,22 +261,49 @@ pub(super) fn keys_agree(rings: &[Vec<String>]) -> bool {
 }
 
 /// Returns whether the new health check must pass on a voter now: it differs from the present one, its
-/// failures would count there, and nothing is failing there yet.
-pub(super) fn must_pass_check(status: &StatusResponse, old: Option<&Config>, new: &Config) -> bool {
+/// failures would count there, and according to the `leader`, nothing is failing there yet.
+pub(super) fn must_pass_check(
+    installation: &Installation,
+    leader: &StatusResponse,
+    new: &Config,
+) -> bool {
     let Some(check) = &new.health else { return false };
-    if let Some(present) = old.and_then(|old| old.health.as_ref())
+    if let Some(present) = installation.in_effect.as_ref().and_then(|old| old.health.as_ref())
         && present.probe == check.probe
         && present.only_leader == check.only_leader
     {
         return false;
     }
 
-    let has_command = status.work.as_ref().is_some_and(|work| work.command.is_some());
+    let node = installation.node.as_str();
+    let own_work = installation.state.status().and_then(|status| status.work.as_ref());
+    let has_command = own_work.is_some_and(|work| work.command.is_some());
     if check.only_leader.unwrap_or(has_command || new.hooks.has_work()) {
-        let is_serving = leader_work(status).is_some_and(|work| work.state == WorkState::Serving);
-        return status.is_leader && is_serving;
+        let is_serving = leader_work(leader).is_some_and(|work| work.state == WorkState::Serving);
+        return leader.leader_id.as_deref() == Some(node) && is_serving;
     }
-    status.voters.get(&status.node_id).is_some_and(|voter| voter.ineligible.is_none())
+    leader.voters.get(node).is_some_and(|voter| voter.ineligible.is_none())
+}
+
+/// Returns whether a leader without a program would lose its work by changing from `old` to `new`.
+pub(super) fn removes_work(old: &Config, new: &Config) -> bool {
+    let has_work = |config: &Config| config.hooks.has_work() || config.virtual_ip.is_some();
+    (has_work(old) && !has_work(new))
+        || (old.hooks.on_gain.is_some() && new.hooks.on_gain.is_none())
+}
+
+/// Returns the voter that would succeed the `leader`, if it would then lead without the program.
+pub(super) fn successor_without_program(leader: &StatusResponse) -> Option<&String> {
+    let setups = &leader_work(leader)?.voters;
+    let candidates = leader.voters.iter().filter(|(name, voter)| {
+        leader.leader_id.as_ref() != Some(name) && voter.alive && voter.ineligible.is_none()
+    });
+    let (successor, _) = candidates.min_by_key(|(_, voter)| voter.priority)?;
+
+    // A voter gives way by itself if it lacks what at least half of the possible leaders have.
+    let possible_leaders = setups.values().filter(|setup| !setup.never_leads).count();
+    let equipped = setups.values().filter(|&&setup| WorkPart::Exec.runs_on(setup)).count();
+    (!setups.get(successor)?.has_exec && 2 * equipped < possible_leaders).then_some(successor)
 }
 
 /// Returns the locks that would not survive a restart of their holder's node.

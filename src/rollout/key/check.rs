@@ -24,7 +24,7 @@ const UPDATE_BY_HAND: &str = "To update it by hand, append the new key to its ke
 pub(super) struct Target {
     pub(super) machine: Arc<Machine>,
     pub(super) path: String,
-    /// The PID of its node, if that is running.
+    /// The PID of its node, if that answers.
     pub(super) pid: Option<u32>,
     /// The IDs of the keys that its node uses, or would use if it were started. A node without
     /// encryption has none.
@@ -56,7 +56,8 @@ pub(super) fn check(
     let inventory = read_inventory(cluster)?;
     let nodes =
         if named.is_empty() { confirm_targets(cluster, &inventory)? } else { named.to_vec() };
-    let inspections = in_parallel(&nodes, |&node| inspect(cluster.log_in(node, &inventory)?));
+    let logins = cluster.log_in_to_all(&nodes, &inventory)?;
+    let inspections = in_parallel(&logins, |login| inspect(login.clone()?));
 
     let mut targets = Vec::new();
     let mut failures = BTreeMap::new();
@@ -79,7 +80,7 @@ pub(super) fn check(
         }
 
         let failure = failures.remove(&node);
-        if failure.is_none() && !member.is_alive && member.role != Role::Voter {
+        if failure.is_none() && !member.takes_part() {
             skipped.add(node, "not alive; to update such a machine, name it after the file");
             continue;
         }
@@ -162,11 +163,9 @@ fn read_inventory(cluster: &Cluster<'_>) -> Result<Inventory, Failure> {
 fn confirm_targets(cluster: &Cluster<'_>, inventory: &Inventory) -> Result<Vec<NodeId>, Failure> {
     cluster.environment.print("These members would get the new key:");
     let mut nodes = Vec::new();
-    for member in &cluster.members {
-        if member.is_alive || member.role == Role::Voter {
-            cluster.report(member.node, &cluster.route(member.node, inventory).to_string());
-            nodes.push(member.node);
-        }
+    for member in cluster.members.iter().filter(|member| member.takes_part()) {
+        cluster.report(member.node, &cluster.route(member.node, inventory).to_string());
+        nodes.push(member.node);
     }
 
     match cluster.environment.confirm("Anyone with the old key can join. Are all of these yours?") {
@@ -182,13 +181,13 @@ fn confirm_targets(cluster: &Cluster<'_>, inventory: &Inventory) -> Result<Vec<N
     }
 }
 
-fn inspect(Login { machine, status }: Login) -> Result<Target, Error> {
-    let configured_path = match &status {
-        Ok(status) if status.gossip.keys.is_empty() => None,
-        Ok(status) => key_file_of_running_node(&machine, status)?,
-        Err(reason) => match machine.read(SEARCH_PATHS[1])? {
+fn inspect(Login { machine, state }: Login) -> Result<Target, Error> {
+    let configured_path = match state.status() {
+        Some(status) if status.gossip.keys.is_empty() => None,
+        Some(status) => key_file_of_running_node(&machine, status)?,
+        None => match machine.read(SEARCH_PATHS[1])? {
             Some(file) => gossip_settings(SEARCH_PATHS[1], &file)?.0,
-            None => return Err(Error::Failed(reason.clone())),
+            None => None,
         },
     };
     let is_encrypted = configured_path.is_some();
@@ -197,10 +196,12 @@ fn inspect(Login { machine, status }: Login) -> Result<Target, Error> {
 
     let contents = machine.read(&path)?.unwrap_or_default();
     let file = Keyring::from_bytes(Path::new(&path), &contents).ok();
-    let (pid, ring) = match (status, &file) {
-        (Ok(status), _) => (Some(status.pid), status.gossip.keys),
-        (Err(_), Some(file)) if is_encrypted => (None, file.id_strings()),
-        (Err(reason), _) => return Err(Error::Failed(reason)),
+    let (pid, ring) = match (state.status(), &file) {
+        (Some(status), _) => (Some(status.pid), status.gossip.keys.clone()),
+        (None, Some(file)) if is_encrypted => (None, file.id_strings()),
+        (None, _) => {
+            return Err(Error::Failed("its node is down, and has no key file.".to_owned()));
+        }
     };
     Ok(Target { machine, path, pid, ring, file, old_keys: Vec::new() })
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use self::check::{Rotation, Target};
 use self::plan::Phase;
-use super::cluster::{Cluster, Role, in_parallel, list_members};
+use super::cluster::{Cluster, in_parallel, list_members};
 use super::machine::{Access, Environment, Error, Request};
 use super::{GUIDE, Options};
 use crate::exit::Failure;
@@ -89,7 +89,12 @@ pub fn run(
         })?;
     }
 
-    rollout.summarize();
+    if options.dry_run {
+        environment.print("\nThe checks have passed. Nothing has changed, because of --dry-run.");
+    } else {
+        rollout.summarize();
+    }
+    rotation.skipped.print(environment);
     Ok(())
 }
 
@@ -127,7 +132,8 @@ impl Rollout<'_> {
         }
 
         let results = in_parallel(&pending, |(target, ring)| {
-            self.install(target, ring).map_err(|error| format!("{}: {error}", target.machine.node))
+            self.install(target, phase, ring)
+                .map_err(|error| format!("{}: {error}", target.machine.node))
         });
         let failures: Vec<String> = results.into_iter().filter_map(Result::err).collect();
         if !failures.is_empty() {
@@ -153,8 +159,14 @@ impl Rollout<'_> {
     }
 
     /// Writes a target's key file, and has its node load it.
-    fn install(&self, target: &Target, ring: &[String]) -> Result<(), Error> {
+    fn install(&self, target: &Target, phase: Phase, ring: &[String]) -> Result<(), Error> {
         let Target { machine, path, pid, .. } = target;
+        if Phase::ALL.into_iter().find(|&first| self.next_ring(target, first).is_some())
+            == Some(phase)
+        {
+            machine.run(Request::Record(&format!("rollout key {}", self.new_key.id)))?;
+        }
+
         let entries = ring.iter().filter_map(|key| self.rotation.entries.get(key));
         let contents: String = entries.map(String::as_str).collect();
         let access = match pid {
@@ -186,8 +198,7 @@ impl Rollout<'_> {
         for member in members {
             let is_target =
                 self.rotation.targets.iter().any(|target| target.machine.node == member.node);
-            let takes_part = member.is_alive || member.role == Role::Voter;
-            if takes_part && !is_target && !options.without.contains(&member.node) {
+            if member.takes_part() && !is_target && !options.without.contains(&member.node) {
                 others.push(member.node);
             }
         }
@@ -215,43 +226,67 @@ impl Rollout<'_> {
     }
 
     fn summarize(&self) {
-        let Cluster { environment, options, .. } = self.cluster;
+        let Cluster { environment, status, .. } = self.cluster;
         let Rotation { targets, skipped, .. } = self.rotation;
-        let nodes: Vec<NodeId> = targets.iter().map(|target| target.machine.node).collect();
-        let nodes = format_list(&nodes);
         let id = &self.new_key.id;
-
-        environment.print("");
-        if options.dry_run {
-            environment.print("The checks have passed. Nothing has changed, because of --dry-run.");
-        } else if targets.iter().all(|target| target.ring.is_empty()) {
-            environment.print(&format!(
-                "The key {id} is installed on {nodes}, but gossip is not encrypted yet.\n\
+        if status.gossip.keys.is_empty() && targets.iter().all(|target| target.ring.is_empty()) {
+            let nodes: Vec<NodeId> = targets.iter().map(|target| target.machine.node).collect();
+            return environment.print(&format!(
+                "\nThe key {id} is installed on {}, but gossip is not encrypted yet.\n\
                  Run `ringrift-p2p rollout config FILE` three times, with these lines in FILE:\n\
                  1. gossip: {{key_file: {DEFAULT_KEY_FILE}, plaintext: send}}\n\
                  2. gossip: {{key_file: {DEFAULT_KEY_FILE}, plaintext: accept}}\n\
                  3. gossip: {{key_file: {DEFAULT_KEY_FILE}}}\n\
-                 For workers that run with --join, see {GUIDE}."
+                 For workers that run with --join, see {GUIDE}.",
+                format_list(&nodes)
             ));
-        } else {
-            environment.print(&format!(
-                "The only key of {nodes} is {id}. Earlier join tokens are revoked.\n\
-                 Update your vaults, images and backups, because the old key no longer works."
-            ));
-            if !skipped.is_empty() {
-                environment.print(
-                    "A skipped machine still accepts the old key. If it is yours, repeat this \
-                     command with its name once it is back.",
-                );
+        }
+
+        environment.print("");
+        let mut confirmed = Vec::new();
+        let mut has_revoked = false;
+        for Target { machine, pid, ring, .. } in targets {
+            let node = machine.node;
+            if pid.is_none() {
+                environment.print(&format!(
+                    "{node} does not answer, so only its key file has the key. Start its node, or \
+                     run `ringrift-p2p reload-keys` in its container."
+                ));
+            } else if ring.is_empty() {
+                environment.print(&format!(
+                    "{node} has the key file, but does not use it. Give it the voters' `gossip` \
+                     settings by hand, as in {GUIDE}."
+                ));
+            } else {
+                confirmed.push(node);
+                has_revoked |= !Phase::Retire.is_complete(ring, id);
             }
         }
-        skipped.print(*environment);
+
+        if has_revoked {
+            environment.print(&format!(
+                "The only key of {} is {id}. Other keys and their join tokens are revoked there.\n\
+                 Update your vaults, images and backups.",
+                format_list(&confirmed)
+            ));
+        } else if Phase::Switch.is_complete(&status.gossip.keys, id) {
+            environment.print(&format!(
+                "The key {id} was already in use, so this run has revoked nothing. If an \
+                 earlier run has installed it, update your vaults, images and backups."
+            ));
+        }
+        if !skipped.is_empty() {
+            environment.print(
+                "A skipped machine keeps its keys. If it is yours, repeat this command with its name \
+                 once it is back.",
+            );
+        }
     }
 }
 
 /// Describes the state of a target that has this ring.
 fn describe(target: &Target, ring: &[String], new_key: &str) -> String {
-    if target.ring.is_empty() {
+    if target.ring.is_empty() || target.pid.is_none() {
         format!("has the key {new_key} in {}", target.path)
     } else if Phase::Retire.is_complete(ring, new_key) {
         format!("accepts only the key {new_key}")

@@ -2,29 +2,29 @@ use core::time::Duration;
 use std::path::Path;
 
 use super::model::{
-    BAD_URL, CONFIG, CRASHES, Fault, KEYS, Model, State, assert_fails, fail_every_step, key_file,
-    without,
+    BAD_URL, CONFIG, CRASHES, Fault, KEYS, LOOPBACK_WARNING, Model, State, assert_fails,
+    fail_every_step, key_file, without,
 };
 use crate::exit::{Exit, Failure};
 use crate::rollout::Options;
 use crate::rollout::cluster::Role;
 use crate::rollout::config::{self, NewFile, Overrides};
 
-const OLD: &str = "voters: [a, b, c]\nelection.failback: false\n";
-const SETTING: &str = "voters_replace_after: 20m";
-const HEALTH: &str = "health.http: http://localhost:8000/";
-const FORCE: Overrides = Overrides { force: true, allow_outage: false };
-const ALLOW_OUTAGE: Overrides = Overrides { force: false, allow_outage: true };
+pub const OLD: &str = "voters: [a, b, c]\nelection.failback: false\n";
+pub const SETTING: &str = "voters_replace_after: 20m";
+pub const HEALTH: &str = "health.http: http://localhost:8000/";
+pub const FORCE: Overrides = Overrides { force: true, allow_outage: false };
+pub const ALLOW_OUTAGE: Overrides = Overrides { force: false, allow_outage: true };
 
-fn with(line: &str) -> String {
+pub fn with(line: &str) -> String {
     format!("{OLD}{line}")
 }
 
-fn encrypted(policy: &str) -> String {
+pub fn encrypted(policy: &str) -> String {
     with(&format!("gossip: {{key_file: {KEYS}, plaintext: {policy}}}"))
 }
 
-fn roll_out_with(
+pub fn roll_out_with(
     model: &Model,
     file: &str,
     options: &Options,
@@ -34,11 +34,11 @@ fn roll_out_with(
     model.run(|| config::run(model, options, &file, overrides))
 }
 
-fn roll_out(model: &Model, file: &str) -> Result<(), Failure> {
+pub fn roll_out(model: &Model, file: &str) -> Result<(), Failure> {
     roll_out_with(model, file, &Options::default(), Overrides::default())
 }
 
-fn restarts(model: &Model) -> String {
+pub fn restarts(model: &Model) -> String {
     let mut state = model.state();
     let hosts = state.hosts.iter_mut();
     hosts.map(|(name, host)| name.repeat(core::mem::take(&mut host.restarts) as usize)).collect()
@@ -247,7 +247,9 @@ fn stopped_work_and_stopped_nodes_stay_stopped() {
     assert_eq!(restarts(&model), "abcd");
     let output = model.state().output.clone();
     assert!(
-        output.ends_with("e is still stopped.\nb leads, and the work is still stopped.\n"),
+        output.contains(
+            "b leads, and the work is still stopped.\ne does not answer, so only its file"
+        ),
         "{output}"
     );
 }
@@ -356,7 +358,7 @@ fn file_that_was_edited_in_place_is_applied_and_never_lost() {
         "is back",
     );
     let files = model.edit("a", |host| host.files.clone());
-    assert_eq!([&files[CONFIG], &files[&format!("{CONFIG}.previous")]], [OLD, &file]);
+    assert_eq!([&files[CONFIG], &files[&format!("{CONFIG}.undone")]], [OLD, &file]);
 }
 
 #[test]
@@ -456,7 +458,7 @@ fn dry_run_says_if_there_is_nothing_to_do() {
     let model = busy_cluster();
     let options = Options { dry_run: true, ..Options::default() };
     roll_out_with(&model, OLD, &options, Overrides::default()).unwrap();
-    assert_eq!(model.state().output, "Every machine already has this file.\n");
+    assert_eq!(model.state().output, "Every machine that was checked already has this file.\n");
 }
 
 #[test]
@@ -468,4 +470,117 @@ fn difference_ignores_line_endings() {
     let changed_lines: Vec<&str> =
         state.output.lines().skip(2).filter(|line| line.starts_with(['+', '-'])).collect();
     assert_eq!(changed_lines, [format!("+{SETTING}")]);
+}
+
+/// Rolls out `file`, and kills the rollout after the first change that makes `is_due` true.
+fn interrupt(new_model: impl Fn() -> Model, file: &str, is_due: impl Fn(&State) -> bool) -> Model {
+    let reference = new_model();
+    let earlier = reference.state().changes.len();
+    let _ = roll_out_with(&reference, file, &Options::default(), FORCE);
+    for &number in &reference.state().changes[earlier..] {
+        let model = new_model();
+        model.state().fault = Some((number, Fault::Interrupts));
+        let _ = roll_out_with(&model, file, &Options::default(), FORCE);
+        if is_due(&model.state()) {
+            return model;
+        }
+    }
+    panic!("the rollout never gets that far");
+}
+
+#[test]
+fn interrupted_file_that_every_node_ran_with_is_restored() {
+    let is_everywhere = |state: &State| state.hosts.values().all(|host| host.runs(&with(SETTING)));
+    let model = interrupt(|| Model::new(OLD), &with(SETTING), is_everywhere);
+
+    assert_fails(
+        roll_out(&model, &with(&format!("{HEALTH}\n{CRASHES}"))),
+        Exit::Unavailable,
+        "is back",
+    );
+    assert!(is_everywhere(&model.state()));
+}
+
+#[test]
+fn work_that_an_interrupted_rollout_has_broken_must_serve_again() {
+    let bad = with(&format!("health.http: {BAD_URL}"));
+    let broken_cluster = || interrupt(|| Model::new(OLD), &bad, |state| state.leader == Some("b"));
+
+    let model = broken_cluster();
+    assert_fails(
+        roll_out(&model, &format!("{bad}\n{SETTING}")),
+        Exit::Unavailable,
+        "is back on a, b and c.",
+    );
+    assert!(model.state().hosts.values().all(|host| host.runs(OLD)));
+
+    roll_out(&broken_cluster(), &with(HEALTH)).unwrap();
+}
+
+#[test]
+fn drain_in_a_marker_of_2_0_0_is_undone() {
+    let model = Model::new(OLD);
+    let marker = include_str!("../../../tests/fixtures/2.0.0/distributed_hosts.yaml.rollout");
+    model.write("b", &format!("{CONFIG}.rollout"), marker);
+    model.edit("b", |host| host.drained_at = Some(Duration::ZERO));
+
+    roll_out(&model, OLD).unwrap();
+    assert_busy_cluster_runs(&model.state(), OLD);
+}
+
+#[test]
+fn edit_beside_the_previous_files_of_an_undo_by_2_0_0_needs_force() {
+    let model = Model::new(OLD);
+    for name in ["a", "b", "c"] {
+        model.write(name, &format!("{CONFIG}.previous"), OLD);
+    }
+    model.write("b", CONFIG, &with(HEALTH));
+    for file in [OLD, &with(SETTING)] {
+        assert_fails(roll_out(&model, file), Exit::Refused, "installed files differ");
+    }
+}
+
+#[test]
+fn survivor_gets_the_file_of_its_new_voters() {
+    let model = Model::new(OLD);
+    model.write("a", CONFIG, &OLD.replace("b, c", "x, y"));
+    model.edit("a", |host| host.start(Duration::ZERO));
+    roll_out(&model, OLD).unwrap();
+    assert_busy_cluster_runs(&model.state(), OLD);
+}
+
+#[test]
+fn each_warning_is_printed_once_and_a_follower_undoes_a_loopback_binding() {
+    let model = Model::new(OLD);
+    roll_out(&model, &with("http.bind: loopback\nelection.failbck: true")).unwrap();
+    let output = model.state().output.clone();
+    for warning in [&format!("on a, b and c: {LOOPBACK_WARNING}\n"), "did you mean"] {
+        assert_eq!(output.matches(warning).count(), 1, "{output}");
+    }
+
+    assert_eq!(model.state().leader, Some("b"));
+    roll_out(&model, OLD).unwrap();
+}
+
+#[test]
+fn key_file_that_is_in_use_is_not_read() {
+    let model = Model::new(&encrypted("deny"));
+    let file = format!("{}\n{SETTING}", encrypted("deny"));
+    roll_out(&model, &file).unwrap();
+    assert!(!model.state().read_paths.contains(&KEYS.to_owned()));
+
+    model.write("c", KEYS, &key_file("b"));
+    assert_fails(roll_out(&model, &encrypted("deny")), Exit::Refused, "gossip keys differ");
+}
+
+#[test]
+fn each_changed_machine_has_one_record() {
+    let model = busy_cluster();
+    for _ in 0..2 {
+        roll_out(&model, &with(SETTING)).unwrap();
+    }
+    let hash = crate::config::parse(&with(SETTING)).unwrap().config.hash;
+    for host in model.state().hosts.values() {
+        assert_eq!(host.journal, [format!("rollout config {hash}")]);
+    }
 }

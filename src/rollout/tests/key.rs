@@ -1,7 +1,7 @@
 use std::path::Path;
 
 use super::model::{
-    CONFIG, KEYS, Model, State, assert_fails, fail_every_step, key_file, ring, without,
+    CONFIG, KEYS, Model, Quirk, State, assert_fails, fail_every_step, key_file, ring, without,
 };
 use crate::exit::{Exit, Failure};
 use crate::rollout::Options;
@@ -42,7 +42,7 @@ fn same_command_finishes_after_any_fault() {
             result.unwrap();
             assert_keys(state, "a b c w", "b");
             assert!(state.work_moves == 0 && state.hosts.values().all(|host| host.restarts == 0));
-            assert!(state.output.contains("Update your vaults") && !state.output.contains("bbbb"));
+            assert!(state.output.contains("your vaults") && !state.output.contains("bbbb"));
         },
     );
 }
@@ -98,7 +98,7 @@ fn without_overrides_a_name_and_is_reported_truthfully() {
 
     let state = model.state();
     assert_keys(&state, "w", "a");
-    for text in ["ww is not a member", "still accepts the old key", "Skipped w: left out"] {
+    for text in ["ww is not a member", "keeps its keys", "Skipped w: left out"] {
         assert!(state.output.contains(text), "{}", state.output);
     }
 }
@@ -210,4 +210,50 @@ fn file_must_have_one_key_and_is_never_quoted() {
         };
         assert!(failure.exit == Exit::Usage && !failure.message.contains("aaaa"), "{failure:?}");
     }
+}
+
+#[test]
+fn node_in_a_container_gets_no_key_and_is_named() {
+    let model = with_worker();
+    model.edit("b", |host| host.quirk = Some(Quirk::Container));
+    assert_fails(
+        rotate(&model, "a b c w", &Options::default()),
+        Exit::Refused,
+        "b: its node is running",
+    );
+}
+
+#[test]
+fn key_in_use_revokes_nothing_and_leaves_no_record() {
+    let model = with_worker();
+    rotate(&model, "a b c w", &Options::default()).unwrap();
+    model.state().output.clear();
+    rotate(&model, "a b c w", &Options::default()).unwrap();
+
+    let state = model.state();
+    assert!(
+        state.output.contains("already in use, so this run has revoked nothing"),
+        "{}",
+        state.output
+    );
+    for host in state.hosts.values() {
+        assert_eq!(host.journal, [format!("rollout key {}", ring(&key_file("b"))[0])]);
+    }
+}
+
+#[test]
+fn machine_that_missed_encryption_is_told_so() {
+    let model = Model::new(ENCRYPTED);
+    model.state().expelled = vec!["w"];
+    model.add("w", Role::Worker, "voters: [a, b, c]");
+    rotate(&model, "a b c w", &Options::default()).unwrap();
+    model.state().output.clear();
+
+    rotate(&model, "w", &Options::default()).unwrap();
+    let output = model.state().output.clone();
+    assert!(
+        output.contains("w has the key file, but does not use it")
+            && !output.contains("not encrypted"),
+        "{output}"
+    );
 }

@@ -1,7 +1,7 @@
 //! A model of a cluster and its machines, which checks after every request that it still works.
 
 use core::time::Duration;
-use ringrift_client::api::summary::{Summary, WorkState, WorkSummary};
+use ringrift_client::api::summary::{Summary, WorkSetup, WorkState, WorkSummary};
 use ringrift_client::api::{
     CandidateInfo, GossipKeys, KnownPeer, LockInfo, LocksResponse, Problem, ServiceInfo,
     StandbyEntry, StatusResponse, VoterEntry, VoterInfo, VotersResponse, WorkInfo,
@@ -18,6 +18,7 @@ use crate::rollout::Options;
 use crate::rollout::cluster::Role;
 use crate::rollout::machine::{Environment, Error, Request, Session};
 use crate::rollout::routes::Route;
+use crate::terminal::text::line;
 
 pub const CONFIG: &str = "/etc/ringrift/distributed_hosts.yaml";
 pub const KEYS: &str = "/etc/ringrift/keys";
@@ -27,6 +28,13 @@ pub const CRASHES: &str = "# crashes";
 
 /// A health check of this URL fails.
 pub const BAD_URL: &str = "http://localhost:8080/";
+
+/// The warning of `check` about `http.bind`, which is longer than a line.
+pub const LOOPBACK_WARNING: &str =
+    "the other nodes cannot connect to this one, so forwarded ports and summaries do not work";
+
+/// How long the work may take to start, in seconds.
+const ALLOWANCE: f64 = 60.0;
 
 /// How long a restarted node takes to rejoin, and a lock to move.
 const DELAY: Duration = Duration::from_millis(300);
@@ -54,6 +62,29 @@ pub struct Process {
     joins_at: Duration,
 }
 
+/// What is unusual about a machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quirk {
+    /// Its node answers over the network, but not on the machine, and is no systemd service.
+    Container,
+    /// The same, but the other nodes take it for dead.
+    CutOffContainer,
+    /// Its service is active, but answers nobody.
+    Frozen,
+    /// Its node was started from a shell.
+    Unmanaged,
+    /// Its node has the same name, but follows the leader of another cluster.
+    Foreign,
+    /// Another rollout has locked it.
+    Locked,
+    /// It keeps its lock although it is drained.
+    KeepsLock,
+    /// The others no longer hear it once it has restarted with a new file.
+    Unheard,
+    /// It fails its own health check once it has restarted with a new file.
+    Unhealthy,
+}
+
 pub struct Host {
     pub role: Role,
     pub files: BTreeMap<String, String>,
@@ -62,6 +93,9 @@ pub struct Host {
     /// Whether its node runs with `--join`.
     pub is_joined: bool,
     pub has_sshd: bool,
+    pub has_program: bool,
+    pub quirk: Option<Quirk>,
+    pub journal: Vec<String>,
     pub drained_at: Option<Duration>,
     pub restarts: u32,
 }
@@ -84,6 +118,10 @@ pub struct State {
     pub is_work_stopped: bool,
     pub work_moves: u32,
     work_started_at: Duration,
+    /// How long the work takes to serve on a new leader.
+    pub start_time: Duration,
+    /// Whether a leader whose work fails gives way to a voter on which it does not.
+    pub has_work_failover: bool,
     /// The holder of a service with a short TTL, followed by its waiters.
     pub service: Vec<&'static str>,
     /// The SSH names that lead to another machine.
@@ -91,6 +129,8 @@ pub struct State {
     /// The nodes that are allowed to be cut off.
     pub expelled: Vec<&'static str>,
     pub allows_outage: bool,
+    /// The voter that wins after a step-down, although it is not the highest-ranked.
+    pub unexpected_successor: Option<&'static str>,
     /// A node that crashes when the leader steps down.
     pub crashes_at_step_down: Option<&'static str>,
     /// A machine whose connection is lost when a node fails to start.
@@ -106,6 +146,7 @@ pub struct State {
     pub fault: Option<(usize, Fault)>,
     disconnected: Vec<&'static str>,
     pub logins: Vec<String>,
+    pub read_paths: Vec<String>,
     pub output: String,
 }
 
@@ -132,6 +173,9 @@ impl Model {
             has_failed: false,
             is_joined: false,
             has_sshd: true,
+            has_program: true,
+            quirk: None,
+            journal: Vec::new(),
             drained_at: None,
             restarts: 0,
         };
@@ -190,6 +234,28 @@ impl Host {
         self.process.as_mut().unwrap().gossip = self.read_keys();
     }
 
+    /// Returns whether its node answers commands on its own machine.
+    pub fn answers(&self) -> bool {
+        let is_hidden =
+            matches!(self.quirk, Some(Quirk::Container | Quirk::CutOffContainer | Quirk::Frozen));
+        self.process.is_some() && !is_hidden
+    }
+
+    fn has_since_restart(&self, quirk: Quirk) -> bool {
+        self.quirk == Some(quirk) && self.restarts == 1
+    }
+
+    /// Returns whether its node is running with the settings of this file, whatever its comments.
+    pub fn has_settings_of(&self, file: &str) -> bool {
+        let Some(process) = &self.process else { return false };
+        let mut config =
+            Config { hash: process.config.hash.clone(), ..Config::clone(&parse(file)) };
+        if self.role == Role::Worker {
+            config.health.clone_from(&process.config.health);
+        }
+        config == *process.config
+    }
+
     /// Returns whether its node is running with this file.
     pub fn runs(&self, file: &str) -> bool {
         self.process.as_ref().unwrap().config.hash == parse(file).hash
@@ -215,13 +281,29 @@ fn fails_check(config: &Config) -> bool {
     config.health.as_ref().is_some_and(|check| check.probe == Probe::Http(BAD_URL.parse().unwrap()))
 }
 
+/// Returns what `check` prints.
+fn check_report(file: &[u8]) -> String {
+    let loaded = config::parse(str::from_utf8(file).unwrap()).unwrap();
+    let mut report = line("valid", CONFIG);
+    for warning in &loaded.warnings {
+        report += &line("warning", &warning.to_string());
+    }
+    if loaded.config.http.bind.is_some() {
+        report += &line("warning", LOOPBACK_WARNING);
+    }
+    report + &line("quorum", "2 of 3 voters")
+}
+
 fn failed(reason: &str) -> Error {
     Error::Failed(reason.to_owned())
 }
 
 impl State {
     /// Returns whether a node is running, and can talk to `a`.
-    fn is_alive(&self, name: &str) -> bool {
+    pub fn is_alive(&self, name: &str) -> bool {
+        if matches!(self.hosts[name].quirk, Some(Quirk::Frozen | Quirk::CutOffContainer)) {
+            return false;
+        }
         let Some(process) = &self.hosts[name].process else { return false };
         let entry = self.hosts["a"].process.as_ref();
         process.joins_at <= self.now
@@ -243,7 +325,7 @@ impl State {
         })
     }
 
-    fn elect(&mut self, leader: Option<&'static str>) {
+    pub fn elect(&mut self, leader: Option<&'static str>) {
         self.work_moves += u32::from(leader.is_some());
         self.work_started_at = self.now;
         self.leader = leader;
@@ -255,7 +337,7 @@ impl State {
     }
 
     /// Lets the cluster react to the last request and to the time, and checks that it works.
-    fn advance(&mut self) {
+    pub fn advance(&mut self) {
         if !self.has_quorum_without("") {
             assert!(self.allows_outage, "the quorum is lost\n{}", self.output);
             self.leader = None;
@@ -263,8 +345,24 @@ impl State {
             self.elect(self.successor(""));
         }
 
+        // A leader gives way if it lacks the program that half of the voters have.
+        let equipped: Vec<_> = self.voters().filter(|name| self.hosts[name].has_program).collect();
+        let must_give_way = match self.leader.map(|leader| self.work_state(leader)) {
+            Some(WorkState::Idle) => 2 * equipped.len() >= self.voters().count(),
+            Some(WorkState::Unhealthy) => self.has_work_failover,
+            _ => false,
+        };
+        if must_give_way
+            && let Some(voter) = equipped
+                .into_iter()
+                .find(|name| self.is_alive(name) && self.work_state(name) == WorkState::Serving)
+        {
+            self.elect(Some(voter));
+        }
+
         if let Some(holder) = self.service.first()
             && self.hosts[holder].drained_at.is_some_and(|at| at + DELAY <= self.now)
+            && self.hosts[holder].quirk != Some(Quirk::KeepsLock)
             && let Some(successor) = self.service_successor()
         {
             self.service.swap(0, successor);
@@ -283,17 +381,26 @@ impl State {
         let host = &self.hosts[name];
         let process = host.process.as_ref().ok_or_else(|| failed("no node is listening"))?;
         let leader = self.leader.filter(|_| self.is_alive(name));
+        // A follower fetches the summary over HTTP.
+        let has_summary = leader == Some(name) || process.config.http.bind.is_none();
         let mut status = StatusResponse {
             node_id: name.to_owned(),
             is_leader: leader == Some(name),
             leader_id: leader.map(str::to_owned),
-            work: Some(WorkInfo { command: Some("app".to_owned()), ..WorkInfo::default() }),
+            work: Some(WorkInfo {
+                command: host.has_program.then(|| "app".to_owned()),
+                ..WorkInfo::default()
+            }),
             gossip: process.gossip.clone(),
-            summary: leader.map(|leader| self.summary(leader)),
+            summary: leader.filter(|_| has_summary).map(|leader| self.summary(leader)),
             voter_quorum_size: self.voters().count() / 2 + 1,
             pid: 7,
             ..StatusResponse::default()
         };
+        status.gossip.keys_in_file = host.read_keys().keys;
+        if host.quirk == Some(Quirk::Foreign) {
+            status.this.leader_term = Some(99);
+        }
         status.config_version.hash.clone_from(&process.config.hash);
         status.config_version.path = (!host.is_joined).then(|| CONFIG.to_owned());
 
@@ -304,7 +411,11 @@ impl State {
                 status.all_peers.insert(other.to_owned(), peer);
             }
             if other_host.role == Role::Voter {
-                let ineligible = other_host.drained_at.map(|_| "drained".to_owned());
+                let ineligible = if other_host.has_since_restart(Quirk::Unhealthy) {
+                    Some("unhealthy".to_owned())
+                } else {
+                    other_host.drained_at.map(|_| "drained".to_owned())
+                };
                 let voter =
                     VoterInfo { alive, is_self: other == name, ineligible, ..VoterInfo::default() };
                 status.voters.insert(other.to_owned(), voter);
@@ -326,18 +437,34 @@ impl State {
         Ok(status)
     }
 
+    /// Returns the state that the work would reach on this leader.
+    pub fn work_state(&self, leader: &str) -> WorkState {
+        let host = &self.hosts[leader];
+        let Some(Process { config, .. }) = &host.process else { return WorkState::Other };
+        if self.is_work_stopped {
+            WorkState::Stopped
+        } else if !host.has_program && !config.hooks.has_work() {
+            WorkState::Idle
+        } else if fails_check(config) {
+            WorkState::Unhealthy
+        } else {
+            WorkState::Serving
+        }
+    }
+
     fn summary(&self, leader: &str) -> Summary {
-        let is_failing =
-            self.hosts[leader].process.as_ref().is_some_and(|it| fails_check(&it.config));
-        let state = match (self.is_work_stopped, is_failing) {
-            (true, _) => WorkState::Stopped,
-            (false, true) => WorkState::Unhealthy,
-            (false, false) => WorkState::Serving,
-        };
+        let age = self.now - self.work_started_at;
+        let state =
+            if age < self.start_time { WorkState::Unhealthy } else { self.work_state(leader) };
+        let setup =
+            |name| WorkSetup { has_exec: self.hosts[name].has_program, ..WorkSetup::default() };
         let work = WorkSummary {
             state,
-            program: Some("app".to_owned()),
-            running_seconds: Some((self.now - self.work_started_at).as_secs_f64()),
+            program: self.hosts[leader].has_program.then(|| "app".to_owned()),
+            running_seconds: Some(age.as_secs_f64()),
+            unserved_seconds: (state == WorkState::Unhealthy).then_some(age.as_secs_f64()),
+            allowance_seconds: ALLOWANCE,
+            voters: self.voters().map(|name| (name.to_owned(), setup(name))).collect(),
             ..WorkSummary::default()
         };
         Summary { leader_id: leader.to_owned(), work: Some(work), ..Summary::default() }
@@ -347,7 +474,9 @@ impl State {
         let mut list =
             VotersResponse { leader_id: self.leader.map(str::to_owned), ..Default::default() };
         for name in self.voters() {
-            let state = if self.is_alive(name) { "alive" } else { "dead" }.to_owned();
+            let is_heard =
+                self.is_alive(name) && !self.hosts[name].has_since_restart(Quirk::Unheard);
+            let state = if is_heard { "alive" } else { "dead" }.to_owned();
             list.voters.push(VoterEntry {
                 node_id: name.to_owned(),
                 state,
@@ -387,17 +516,34 @@ impl State {
         locks
     }
 
-    fn read(&self, name: &str, request: Request<'_>) -> Option<Result<Vec<u8>, Error>> {
-        let host = &self.hosts[name];
+    /// Answers a request, unless it changes how the machine behaves.
+    fn read(&mut self, name: &str, request: Request<'_>) -> Option<Result<Vec<u8>, Error>> {
+        let host = self.hosts.get_mut(name).unwrap();
+        let is_service = !matches!(
+            host.quirk,
+            Some(Quirk::Container | Quirk::CutOffContainer | Quirk::Unmanaged)
+        );
         Some(match request {
+            Request::Lock if host.quirk == Some(Quirk::Locked) => {
+                Err(failed("another rollout is running there"))
+            }
             Request::Lock | Request::CheckWritable(_) | Request::WorldReadable(_) => Ok(Vec::new()),
-            Request::Service => Ok(match (&host.process, host.has_failed) {
-                (Some(_), _) => b"MainPID=7\nActiveState=active".to_vec(),
-                (None, true) => b"MainPID=0\nActiveState=failed".to_vec(),
-                (None, false) => b"MainPID=0\nActiveState=inactive".to_vec(),
-            }),
+            Request::Record(command) => {
+                host.journal.push(command.to_owned());
+                Ok(Vec::new())
+            }
+            Request::Service => {
+                Ok(match (host.process.as_ref().filter(|_| is_service), host.has_failed) {
+                    (Some(_), _) => b"MainPID=7\nActiveState=active".to_vec(),
+                    (None, true) => b"MainPID=0\nActiveState=failed".to_vec(),
+                    (None, false) => b"MainPID=0\nActiveState=inactive".to_vec(),
+                })
+            }
             Request::KeyFileOption(_) => Ok(KEYS.into()),
-            Request::Read(path) => Ok(host.files.get(path).cloned().unwrap_or_default().into()),
+            Request::Read(path) => {
+                self.read_paths.push(path.to_owned());
+                Ok(host.files.get(path).cloned().unwrap_or_default().into())
+            }
             Request::CheckConfig { contents, .. }
                 if contents.ends_with(format!("# not on {name}").as_bytes()) =>
             {
@@ -408,7 +554,8 @@ impl State {
             {
                 Err(failed("connection refused"))
             }
-            Request::CheckConfig { .. } | Request::CheckHealth { .. } => Ok(Vec::new()),
+            Request::CheckConfig { contents, .. } => Ok(check_report(contents).into()),
+            Request::CheckHealth { .. } => Ok(Vec::new()),
             _ => return None,
         })
     }
@@ -419,7 +566,7 @@ impl State {
         let now = self.now;
         let can_move_service =
             self.service.first() == Some(&name) && self.service_successor().is_some();
-        let successor = self.successor(name);
+        let successor = self.unexpected_successor.or(self.successor(name));
         let host = self.hosts.get_mut(name).unwrap();
 
         match request {
@@ -431,7 +578,7 @@ impl State {
                 }
             }
             Request::Drain => host.drained_at = Some(now),
-            Request::Resume if host.process.is_none() => {
+            Request::Resume | Request::ReloadKeys if !host.answers() => {
                 return Err(failed("no node is listening"));
             }
             Request::Resume => host.drained_at = None,
@@ -516,7 +663,13 @@ impl Session for ModelSession {
     }
 
     fn status(&self, node: Option<NodeId>) -> Result<StatusResponse, Error> {
-        self.with_faults(|state| state.status(node.as_ref().map_or(self.1, NodeId::as_str)))
+        self.with_faults(|state| match node {
+            None if state.hosts[self.1].answers() => state.status(self.1),
+            Some(node) if state.hosts[node.as_str()].quirk != Some(Quirk::Frozen) => {
+                state.status(node.as_str())
+            }
+            _ => Err(failed("no node is listening")),
+        })
     }
 
     fn voters(&self) -> Result<VotersResponse, Error> {
