@@ -23,10 +23,11 @@ pub fn load(config: &Path) -> u16 {
     load_beside(config, FILE_NAME).ok().flatten().unwrap_or(DEFAULT_PORT)
 }
 
-/// Returns whether `file` exists, and not every user can read it.
+/// Returns whether `file` is a regular file that not every user can read. The mode of a pipe says
+/// nothing about its contents.
 #[must_use]
 pub fn is_private(file: &Path) -> bool {
-    fs::metadata(file).is_ok_and(|metadata| metadata.mode() & 0o004 == 0)
+    fs::metadata(file).is_ok_and(|metadata| metadata.is_file() && metadata.mode() & 0o004 == 0)
 }
 
 /// Returns the port of the node `me` in `config`, unless that is what [`load`] returns for `file`.
