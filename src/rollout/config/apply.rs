@@ -361,9 +361,10 @@ impl<'a> Rollout<'a> {
         }
 
         let command = format!("rollout config {}", self.new.config.hash);
+        let mut marker = self.markers.get(step.target).unwrap_or_default();
         if step.direction == Direction::Back {
             // The installed file may be the only copy of the operator's edits.
-            if installation.progress == Progress::HasFile && self.new.backup == Backup::Previous {
+            if installation.file == self.new.bytes && marker.backup == Backup::Previous {
                 step.target.write(&Backup::Undone.path(&installation.path), &self.new.bytes)?;
             }
             return machine.run(Request::Record(&format!("{command} (undo)")));
@@ -372,7 +373,6 @@ impl<'a> Rollout<'a> {
         machine.run(Request::Record(&command))?;
         step.target.write(&self.new.backup.path(&installation.path), &installation.restore)?;
 
-        let mut marker = self.markers.get(step.target).unwrap_or_default();
         if !marker.is_open()
             && let Some(status) = installation.state.status()
         {

@@ -133,11 +133,6 @@ pub(super) fn leader_work(status: &StatusResponse) -> Option<&WorkSummary> {
     summary.work.as_ref()
 }
 
-/// Returns whether the work does not serve yet, but is within its allowance.
-pub(super) fn is_starting(work: &WorkSummary) -> bool {
-    work.unserved_seconds.is_some_and(|seconds| seconds < work.allowance_seconds)
-}
-
 /// Returns the age of the current run of the leader's program.
 fn running_seconds(status: &StatusResponse) -> Option<f64> {
     let work = leader_work(status).filter(|work| work.program.is_some())?;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::NewFile;
 use super::markers::{Backup, Marker, marker_path};
-use super::plan::changes_only_machines;
+use super::plan::needs_restart;
 use crate::config::{self, Config, SEARCH_PATHS};
 use crate::rollout::cluster::{Cluster, Login, Member, NodeState, Role};
 use crate::rollout::machine::{Error, Machine};
@@ -159,8 +159,7 @@ impl<'a> History<'a> {
             let is_explained = shared.iter().any(|other| is_same_text(other, file))
                 || markers.iter().any(|marker| self.accounts_for(marker, file))
                 // New voters that were installed with the new file may outnumber the survivors.
-                || (is_common_new
-                    && self.config_of(file).is_some_and(|old| changes_only_machines(old, &self.new.config)));
+                || (is_common_new && self.lists_other_machines(file));
             match progress {
                 Progress::NotStarted if !is_explained => *progress = Progress::Diverged,
                 // An edit in place has overwritten this file, and the node may run with an older one.
@@ -252,15 +251,26 @@ impl<'a> History<'a> {
         })
     }
 
+    /// Returns whether `file` lists other machines than the new file, and differs in nothing else.
+    fn lists_other_machines(&self, file: &[u8]) -> bool {
+        let Some(old) = self.config_of(file) else { return false };
+        let new = &self.new.config;
+        let relisted =
+            Config { voters: new.voters.clone(), hosts: new.hosts.clone(), ..old.clone() };
+        relisted != *old && !needs_restart(&relisted, new, Role::Voter)
+    }
+
     fn config_of(&self, file: &[u8]) -> Option<&Config> {
         self.versions.iter().find(|(bytes, _)| *bytes == file).map(|(_, config)| config)
     }
 }
 
-/// Returns the file that most voters had before any unfinished change.
+/// Returns the file that most voters had before any unfinished change. If all voters are left out, the
+/// other machines count instead.
 fn majority_file(installations: &[Installation]) -> Option<&[u8]> {
-    let voters = installations.iter().filter(|installation| installation.role == Role::Voter);
-    let files: Vec<&[u8]> = voters.map(|voter| &voter.restore[..]).collect();
+    let has_voters = installations.iter().any(|machine| machine.role == Role::Voter);
+    let counted = installations.iter().filter(|machine| machine.role == Role::Voter || !has_voters);
+    let files: Vec<&[u8]> = counted.map(|machine| &machine.restore[..]).collect();
     let count = |file: &[u8]| files.iter().filter(|other| is_same_text(other, file)).count();
     files.iter().copied().find(|file| 2 * count(file) > files.len())
 }

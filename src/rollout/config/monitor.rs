@@ -3,7 +3,7 @@
 use core::time::Duration;
 use ringrift_client::api::{LocksResponse, StatusResponse};
 
-use super::health::{Health, is_starting, leader_work};
+use super::health::{Health, leader_work};
 use super::plan::Target;
 use crate::config::Config;
 use crate::rollout::cluster::{Cluster, Role};
@@ -62,6 +62,7 @@ impl<'a> Monitor<'a> {
     /// that is starting, which would otherwise count as broken, and so go unguarded.
     pub(super) fn observe(&self, awaits_start: bool) -> Result<(StatusResponse, Health), Error> {
         let environment = self.cluster.environment;
+        let start = environment.elapsed();
         let mut has_announced = false;
         loop {
             let (status, locks) = match poll(environment, SUMMARY_TIMEOUT, || self.report()) {
@@ -70,8 +71,13 @@ impl<'a> Monitor<'a> {
                 }
                 result => result?,
             };
-            // The allowance spans successive leaders, so this ends.
-            if !awaits_start || !leader_work(&status).is_some_and(is_starting) {
+            // A program that keeps completing restarts the leader's clock, so ours counts too.
+            let waited = (environment.elapsed() - start).as_secs_f64();
+            let is_starting = leader_work(&status).is_some_and(|work| {
+                work.unserved_seconds
+                    .is_some_and(|seconds| seconds.max(waited) < work.allowance_seconds)
+            });
+            if !awaits_start || !is_starting {
                 let health = Health::observe(&status, &locks);
                 return Ok((status, health));
             }

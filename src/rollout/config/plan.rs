@@ -200,12 +200,6 @@ pub(super) fn needs_restart(old: &Config, new: &Config, role: Role) -> bool {
     equivalent != *new
 }
 
-/// Returns whether `new` lists other machines than `old`, and changes nothing else.
-pub(super) fn changes_only_machines(old: &Config, new: &Config) -> bool {
-    let relisted = Config { voters: new.voters.clone(), hosts: new.hosts.clone(), ..old.clone() };
-    relisted != *old && !needs_restart(&relisted, new, Role::Voter)
-}
-
 /// Lists the changes from `old` to `new` that no rolling restart of `node` can make safely.
 pub(super) fn unsafe_changes(node: NodeId, old: &Config, new: &Config) -> Vec<String> {
     let ports = |config: &Config| {

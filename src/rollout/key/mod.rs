@@ -226,7 +226,7 @@ impl Rollout<'_> {
     }
 
     fn summarize(&self) {
-        let Cluster { environment, status, .. } = self.cluster;
+        let Cluster { environment, status, members, .. } = self.cluster;
         let Rotation { targets, skipped, .. } = self.rotation;
         let id = &self.new_key.id;
         if status.gossip.keys.is_empty() && targets.iter().all(|target| target.ring.is_empty()) {
@@ -259,16 +259,20 @@ impl Rollout<'_> {
                 ));
             } else {
                 confirmed.push(node);
-                has_revoked |= !Phase::Retire.is_complete(ring, id);
+                // The key of a machine that was cut off has been revoked earlier.
+                let is_alive = members.iter().any(|member| member.node == node && member.is_alive);
+                has_revoked |= is_alive && !Phase::Retire.is_complete(ring, id);
             }
         }
 
+        if !confirmed.is_empty() {
+            environment.print(&format!("The only key of {} is {id}.", format_list(&confirmed)));
+        }
         if has_revoked {
-            environment.print(&format!(
-                "The only key of {} is {id}. Other keys and their join tokens are revoked there.\n\
-                 Update your vaults, images and backups.",
-                format_list(&confirmed)
-            ));
+            environment.print(
+                "Their other keys, and the join tokens of those, are revoked. Update your vaults, \
+                 images and backups.",
+            );
         } else if Phase::Switch.is_complete(&status.gossip.keys, id) {
             environment.print(&format!(
                 "The key {id} was already in use, so this run has revoked nothing. If an \

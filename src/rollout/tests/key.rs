@@ -87,6 +87,7 @@ fn machine_that_was_left_out_is_updated_only_if_it_is_named() {
     rotate(&model, "w", &Options::default()).unwrap();
     assert_keys(&model.state(), "a b c w", "b");
     assert_eq!(model.state().changes.len(), changes + 2, "only w should have changed");
+    assert_eq!(model.state().output.matches("are revoked").count(), 1);
 }
 
 #[test]
