@@ -18,7 +18,7 @@
 
     # The voters come from the running cluster and not from the inventory, because new machines
     # that list only each other as voters could bootstrap a second cluster.
-    - name: Determine the voters
+    - name: Determine the voters, and check the key
       run_once: true # noqa: run-once[task]
       vars:
         cluster: >-
@@ -46,6 +46,28 @@
             fail_msg: >-
               Keep {{ ringrift_voters | difference(groups.ringrift) | join(', ') }} in the
               inventory: a voter must be replaced before it is removed.
+            quiet: true
+
+        # After `rollout key`, an outdated vault would let an expelled machine back in.
+        - name: Compare the vault's keys with the leader's
+          ansible.builtin.command:
+            cmd: grep -qixFf - /etc/ringrift/keys
+            stdin: "{{ ringrift_gossip_key | regex_findall('(?im)^[0-9a-f]{64}$') | join('\n') }}"
+          delegate_to: "{{ cluster.leader_id | default(inventory_hostname) }}"
+          when: cluster.voters is defined and not ringrift_replace_key | default(false) | bool
+          register: ringrift_key_match
+          changed_when: false
+          failed_when: false
+          check_mode: false
+          no_log: true
+
+        - name: Require the leader to have one of the vault's keys
+          ansible.builtin.assert:
+            that: ringrift_key_match is skipped or ringrift_key_match.rc == 0
+            fail_msg: >-
+              The leader has none of the keys in ringrift_gossip_key. If the key has been rotated,
+              put the new one in the vault. To replace the cluster's key anyway, pass
+              `-e ringrift_replace_key=true`.
             quiet: true
 
     # `setup` installs it in /usr/local/bin, and restarts the node if it is a different build.

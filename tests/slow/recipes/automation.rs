@@ -155,6 +155,14 @@ fn playbook_installs_booted_machines_and_reruns_without_changes() {
     let output = controller.run(&commands("Apply a change"));
     assert_eq!(unchanged(&output), ["a", "b", "c"], "{output}");
     assert_eq!([&a, &b, &c].map(node_pid), pids);
+
+    // The vault no longer has the cluster's key, as after `rollout key`.
+    let other_key = controller.run("ringrift-p2p keygen | tail -n 1");
+    controller
+        .write("group_vars/ringrift.yml", &format!("ringrift_gossip_key: '{}'", other_key.trim()));
+    controller.assert_refuses("The leader has none of the keys");
+    controller.run("ansible-playbook playbook.yml -e ringrift_replace_key=true");
+    assert_eq!(a.run("cat /etc/ringrift/keys"), other_key.trim());
 }
 
 #[test]
