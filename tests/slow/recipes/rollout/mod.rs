@@ -2,6 +2,7 @@
 
 mod by_hand;
 mod procedures;
+mod records;
 mod times;
 
 use super::site::{CONFIG, SETUP, Site};

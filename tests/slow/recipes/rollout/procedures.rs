@@ -7,7 +7,8 @@ use super::{
     start_coordinator, status_field, total_starts, wait_until_serving,
 };
 use support::bridge::SUBNET_PREFIX;
-use support::releases::previous_binary;
+use support::harness::needs;
+use support::releases::{PREVIOUS_RELEASE, previous_binary};
 
 const NEW_SETTING: &str = "$a voters_replace_after: 20m";
 
@@ -15,9 +16,12 @@ const NEW_SETTING: &str = "$a voters_replace_after: 20m";
 fn setting_and_key_reach_every_machine() {
     let site = Site::boot(3);
     start_coordinator(&site, HEALTH_CHECK);
-    let [a, _, c] = &site.machines[..] else { unreachable!() };
+    let [a, b, c] = &site.machines[..] else { unreachable!() };
+    needs(&["setfacl"]);
     a.paste("printf 'Host c\\n  ProxyJump b\\n' >>.ssh/config");
+    a.paste("printf '  ControlMaster auto\\n  ControlPath ~/.ssh/master\\n  ControlPersist 1m\\n' >>.ssh/config");
     c.run(&format!("chgrp coordinator {CONFIG}; chmod 640 {CONFIG}; rm ~admin/agents"));
+    c.run(&format!("setfacl -m user:admin:r {CONFIG}"));
     let starts = total_starts(&site);
 
     edit_copy(a, "s/8000/8080/");
@@ -38,9 +42,12 @@ fn setting_and_key_reach_every_machine() {
     site.run_everywhere(&format!("grep 20m {CONFIG}; ! grep 20m {CONFIG}.previous"));
     site.run_everywhere("! ls -A /etc/ringrift | grep rollout");
     assert_eq!(c.run(&format!("stat -c '%G %a' {CONFIG}; cat ~admin/agents")), "coordinator 640");
+    c.run(&format!("getfacl {CONFIG} | grep -x user:admin:r--"));
+    a.run("test ! -e ~admin/.ssh/master");
 
     let term = status_field(a, ".term");
-    let output = a.paste(&documented("rollout key", "a b c"));
+    // The three sessions need more descriptors than this.
+    let output = a.paste(&format!("ulimit -Sn 14\n{}", documented("rollout key", "a b c")));
     let key = a.run("tail -n 1 ~admin/new.key");
     assert!(!output.contains(&key), "{output}");
     for machine in &site.machines {
@@ -49,6 +56,27 @@ fn setting_and_key_reach_every_machine() {
         machine.wait_until("curl -s localhost:8770/status | jq -en 'input | .problems == []'");
     }
     assert_eq!((status_field(a, ".term"), total_starts(&site)), (term, starts + 1));
+
+    for command in ["config", "key"] {
+        b.wait_until(&format!(
+            r#"[ $(journalctl -u ringrift-p2p | grep -c 'admin command.*rollout {command} .*user="admin"') = 1 ]"#
+        ));
+    }
+}
+
+#[test(part = "recipes")]
+fn undo_can_be_repeated() {
+    let site = Site::boot(3);
+    site.create_cluster("", "");
+    enable_ssh(&site);
+    let a = &site.machines[0];
+    edit_copy(a, "$a # unwanted");
+    a.paste(&documented("rollout config distributed", ""));
+
+    for _ in 0..2 {
+        a.paste(&documented(".previous", ""));
+        site.run_everywhere(&format!("grep unwanted {CONFIG}.undone; ! grep unwanted {CONFIG}"));
+    }
 }
 
 #[test(part = "recipes")]
@@ -142,7 +170,10 @@ fn previous_release_is_encrypted_and_gets_a_command_as_its_check() {
         let (status, output) = roll_out("rollout config", "");
         assert_eq!(status, 0, "{output}");
     }
-    assert_eq!(status_field(b, "[.version, .gossip.plaintext]"), r#"["1.3.6","deny"]"#);
+    assert_eq!(
+        status_field(b, "[.version, .gossip.plaintext]"),
+        format!(r#"["{PREVIOUS_RELEASE}","deny"]"#)
+    );
 
     // The check must run with the node's user, variables and private /tmp.
     let check =
