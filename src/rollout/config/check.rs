@@ -116,7 +116,7 @@ fn find_targets(
                 }
             }
             Some(status) if can_do_without(role, &status, &history, new) => {
-                skipped.add(node, "not reached, and does not need the change");
+                skipped.add(node, "not reached, but needs no restart; copy the file there by hand");
             }
             _ => obstacles.push(obstacle_on(node, error)),
         }
