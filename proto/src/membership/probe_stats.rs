@@ -87,6 +87,8 @@ pub struct ProbeStats {
     pub failed: u64,
     /// Acks that arrived after their probe round had ended.
     pub late: u64,
+    /// `loss_permille` as of the last probe that was acknowledged.
+    loss_while_answering: u16,
     /// Number of slow acks since the member was last fast. A burst counts once.
     slow_acks: u32,
     /// When the last slow ack was counted.
@@ -140,14 +142,34 @@ impl ProbeStats {
         if self.slow_acks < 2 { slowest.min(interval) } else { slowest }
     }
 
-    /// Discards the estimate after the member has restarted.
-    pub(super) const fn forget_round_trip(&mut self) {
+    /// Returns whether the member has sent a slow ack, and has not been consistently fast since.
+    pub(super) const fn has_been_slow(&self) -> bool {
+        self.slow_acks > 0
+    }
+
+    /// Discards what describes the member's previous process rather than the link. Otherwise each
+    /// restart would delay the detection of the next failure.
+    pub(super) fn on_restart(&mut self) {
         self.round_trip = None;
+        self.forget_slow_acks();
+        // The last probes were not lost, but sent to a process that had died.
+        self.loss_permille = self.loss_permille.min(self.loss_while_answering);
+    }
+
+    const fn forget_slow_acks(&mut self) {
+        self.slow_acks = 0;
+        self.last_slow_ack_at = None;
+        self.fast_acks = 0;
     }
 
     /// Records the result of a probe.
     pub(super) const fn add_probe(&mut self, answered: bool) {
-        *if answered { &mut self.answered } else { &mut self.failed } += 1;
+        if answered {
+            self.answered += 1;
+            self.loss_while_answering = self.loss_permille;
+        } else {
+            self.failed += 1;
+        }
     }
 
     pub(super) fn add_loss_sample(&mut self, acked_directly: bool) {
@@ -175,9 +197,7 @@ impl ProbeStats {
         } else if previous_slow_ack_at.is_some_and(|slow_ack_at| sent_at > slow_ack_at) {
             self.fast_acks += 1;
             if self.fast_acks >= 2 {
-                self.slow_acks = 0;
-                self.last_slow_ack_at = None;
-                self.fast_acks = 0;
+                self.forget_slow_acks();
                 self.round_trip = Some(RoundTrip::first(rtt));
             }
         }

@@ -12,6 +12,9 @@ use crate::time::Instant;
 /// The default for [`Network::delay`].
 const DELAY: Duration = Duration::from_millis(2);
 
+/// Beyond this backlog of the shared CPU, socket buffers overflow.
+const MAX_CPU_BACKLOG: Duration = Duration::from_secs(3);
+
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 pub(crate) fn at_ms(ms: u64) -> Instant {
@@ -93,6 +96,10 @@ pub(crate) struct Network {
     pub(crate) cut_links: BTreeSet<(usize, usize)>,
     /// The one-way delay. Jitter adds up to the same amount again.
     pub(crate) delay: Duration,
+    /// The time that a CPU which all hosts share needs for each datagram.
+    pub(crate) cpu_cost: Duration,
+    /// When that CPU will have handled the datagrams sent so far.
+    cpu_busy_until: Instant,
     /// Number of datagrams sent, including lost ones.
     pub(crate) datagrams_sent: u64,
     /// Number of anti-entropy pulls sent.
@@ -129,6 +136,8 @@ impl Network {
             outbound_loss: BTreeMap::new(),
             cut_links: BTreeSet::new(),
             delay: DELAY,
+            cpu_cost: Duration::ZERO,
+            cpu_busy_until: Instant::ZERO,
             datagrams_sent: 0,
             pulls: 0,
             max_updates_bytes: 0,
@@ -343,13 +352,28 @@ impl Network {
         if lost || self.cut_links.contains(&(from, to)) {
             return;
         }
+        let Some(cpu_wait) = self.wait_for_cpu(to) else { return };
         self.next_sequence += 1;
-        let arrives_at = self.now + self.delay + self.rng.duration_below(self.delay);
+        let arrives_at = self.now + cpu_wait + self.delay + self.rng.duration_below(self.delay);
         let boot = self.hosts[from].boot;
         self.queue.insert(
             (arrives_at, self.next_sequence),
             (to, ((self.address_of)(from), from, boot, message)),
         );
+    }
+
+    /// Returns how long a datagram for this host waits for the CPU, or `None` if it is dropped.
+    fn wait_for_cpu(&mut self, to: usize) -> Option<Duration> {
+        if self.cpu_cost.is_zero() || self.hosts[to].node.is_none() {
+            return Some(Duration::ZERO);
+        }
+        if self.now.until(self.cpu_busy_until) > MAX_CPU_BACKLOG {
+            return None;
+        }
+
+        self.cpu_busy_until = self.cpu_busy_until.max(self.now) + self.cpu_cost;
+        // The scheduler serves some processes sooner than others.
+        Some(self.rng.duration_below(self.now.until(self.cpu_busy_until) * 2))
     }
 
     /// Cuts every link between the two sides.
