@@ -20,7 +20,7 @@ impl Config {
 
     /// Returns those of `voters` that are at a public address, if the configuration forbids that.
     #[must_use]
-    pub fn exposed_voters(
+    pub fn exposed_nodes(
         &self,
         voters: impl IntoIterator<Item = (NodeId, IpAddr)>,
     ) -> Vec<(NodeId, IpAddr)> {
@@ -30,11 +30,11 @@ impl Config {
         voters.into_iter().filter(|(_, ip)| !is_private(*ip)).collect()
     }
 
-    /// Like [`Self::exposed_voters`], for the voters in the file whose first address is an IP address.
+    /// Like [`Self::exposed_nodes`], for the voters in the file whose first address is an IP address.
     #[must_use]
     pub fn exposed_listed_voters(&self) -> Vec<(NodeId, IpAddr)> {
         let first_address = |id: &NodeId| Some((*id, self.hosts.get(id)?.address.ip()?));
-        self.exposed_voters(self.voters.iter().filter_map(first_address))
+        self.exposed_nodes(self.voters.iter().filter_map(first_address))
     }
 }
 
@@ -51,14 +51,14 @@ mod tests {
     fn public_voters_are_exposed_without_a_key_or_the_opt_out() {
         let voters = [("a", "100.64.0.1"), ("b", "203.0.113.2"), ("c", "2001:db8::3")];
         let voters = voters.map(|(id, ip)| (id.parse().unwrap(), ip.parse().unwrap()));
-        assert_eq!(config("").exposed_voters(voters), voters[1..]);
-        assert_eq!(config("allow_public_plaintext: false").exposed_voters(voters), voters[1..]);
+        assert_eq!(config("").exposed_nodes(voters), voters[1..]);
+        assert_eq!(config("allow_public_plaintext: false").exposed_nodes(voters), voters[1..]);
         for remedy in [
             "allow_public_plaintext: true",
             "gossip: {key_file: /k}",
             "gossip: {key_file: /k, plaintext: send}",
         ] {
-            assert_eq!(config(remedy).exposed_voters(voters), [], "{remedy}");
+            assert_eq!(config(remedy).exposed_nodes(voters), [], "{remedy}");
         }
     }
 

@@ -19,7 +19,7 @@ impl Problems<'_> {
     fn check_public_voters(&mut self) {
         let voters = self.view.status.voter_set.voters().iter();
         let addresses = voters.map(|voter| (voter.id, voter.address.ip()));
-        let exposed = self.context.info.config.exposed_voters(addresses);
+        let exposed = self.context.info.config.exposed_nodes(addresses);
         if exposed.is_empty() {
             return;
         }
