@@ -200,7 +200,7 @@ impl Cluster {
                 replace_after: Duration::ZERO,
                 hosts: BTreeSet::from(VOTERS.map(id)),
                 include_unconfigured: false,
-                zones: BTreeMap::new(),
+                ..StandbyParams::default()
             },
         };
         let forgets_promise = core::mem::take(&mut state.forgets_promise) || state.record.is_none();

@@ -190,7 +190,7 @@ fn params(bytes: &mut Bytes<'_>) -> Params {
             replace_after: if flags & 4 == 4 { LEASE * 2 } else { Duration::ZERO },
             hosts: voters.into_iter().chain([id("o1")]).collect(),
             include_unconfigured: flags & 8 == 8,
-            zones: BTreeMap::new(),
+            ..StandbyParams::default()
         },
     }
 }

@@ -9,7 +9,7 @@ use ringrift_proto::node::{self, Command, Peer, Setup, StandbyParams};
 use ringrift_proto::rng::Rng;
 use ringrift_proto::time::Instant;
 use ringrift_wire::{Boot, NodeId};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::checkers::agreement::Agreement;
@@ -146,7 +146,7 @@ impl World {
                 replace_after: duration(options.replace_after),
                 hosts: self.hosts.iter().map(|host| host.id).collect(),
                 include_unconfigured: options.open_membership,
-                zones: BTreeMap::new(),
+                ..StandbyParams::default()
             },
         }
     }

@@ -29,17 +29,19 @@
 //!    only if it can reach the next odd size, because two voters are less available than one.
 //!    A former voter is added alone, unless it shares a voter's zone and would take the cluster
 //!    beyond its configured size.
-//! 9. Without a gossip key, only its address vouches for a node. A listed host is then promoted only
-//!    at a declared address, and any other node only at a private one.
+//! 9. Without a gossip key, only its address vouches for a node. It is then promoted only at a private
+//!    or a declared address, unless the configuration allows plaintext on public ones.
 //!
 //! [`crate::election::safety::voters`] decides which changes are safe. Nothing in this module can
 //! violate that.
 
+use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_wire::{Eligibility, NodeId, VoterNotice, VoterSet};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::removals::Removals;
+use super::strangers::awaits_private_address;
 use crate::election::{Election, VoterChange};
 use crate::membership::{Health, Member, Membership};
 use crate::private_ranges::is_private;
@@ -65,6 +67,10 @@ pub struct StandbyParams {
     pub include_unconfigured: bool,
     /// The zone of each host that has one configured.
     pub zones: BTreeMap<NodeId, String>,
+    /// The addresses after the first in each host's address list.
+    pub more_addresses: BTreeSet<(NodeId, IpAddr)>,
+    /// Whether a node at any public address may be promoted without a gossip key.
+    pub allow_public_plaintext: bool,
 }
 
 /// The plan for replacing a lost voter.
@@ -154,15 +160,31 @@ impl Standbys {
             .filter(|member| !self.has_doubtful_address(member))
     }
 
+    /// Returns the live nodes that only their address keeps from being standbys (rule 9).
+    pub(super) fn excluded_by_address<'a>(
+        &'a self,
+        voters: &'a VoterSet,
+        membership: &'a Membership,
+    ) -> impl Iterator<Item = &'a Member> {
+        self.candidates_at_any_address(voters, membership)
+            .filter(|member| member.health == Health::Alive && self.has_doubtful_address(member))
+    }
+
     /// Returns whether a node's address keeps it from being promoted (rule 9).
     fn has_doubtful_address(&self, member: &Member) -> bool {
-        if self.has_key {
+        // A listed host that is down may return at its declared address.
+        if self.has_key || (member.is_configured() && !member.health.is_reachable()) {
             return false;
         }
-        if member.is_configured() {
-            return member.health.is_reachable() && !member.is_at_declared_address();
+        let Some(address) = member.address() else { return true };
+        // A node that cannot be dialled needs a key to vote.
+        if transport_choice::is_stream_address(address) {
+            return true;
         }
-        !member.address().is_some_and(|address| is_private(address.ip()))
+
+        let is_declared = member.is_at_declared_address()
+            || self.params.more_addresses.contains(&(member.id, address.ip()));
+        !(is_private(address.ip()) || is_declared || self.params.allow_public_plaintext)
     }
 
     fn candidates_at_any_address<'a>(
@@ -206,7 +228,7 @@ impl Standbys {
         if let Some(change) = self.readmission(voters, election, membership) {
             return Some(change);
         }
-        if let Some(change) = self.address_change(voters, membership) {
+        if let Some(change) = self.address_change(now, voters, membership) {
             return Some(change);
         }
         let has_vacancy = voters.len() < usize::from(voters.target_size.max(self.voter_count));
@@ -236,10 +258,18 @@ impl Standbys {
     }
 
     /// Returns the change that tells the other nodes a voter's current address (rule 6).
-    fn address_change(&self, voters: &VoterSet, membership: &Membership) -> Option<VoterChange> {
+    fn address_change(
+        &self,
+        now: Instant,
+        voters: &VoterSet,
+        membership: &Membership,
+    ) -> Option<VoterChange> {
         for voter in voters.voters() {
             let Some(member) = membership.member(voter.id) else { continue };
             let Some(address) = member.address() else { continue };
+            if !self.has_key && awaits_private_address(now, member, address) {
+                continue;
+            }
             let to = transport_choice::advertised_address(address);
             if to != voter.address && !member.has_moved() && self.may_invite(voter.id, membership) {
                 return Some(VoterChange::Move { id: voter.id, to });
@@ -366,21 +396,15 @@ impl Standbys {
                 None if self.available_standbys(voters, membership).next().is_some() => {
                     Err("any available standby would give its zone a majority of the voters")
                 }
-                None if self.has_doubtful_standby(voters, membership) => {
-                    Err("there is no gossip key, and no standby responds from an address that the \
-                     configuration gives for it")
+                None if self.excluded_by_address(voters, membership).next().is_some() => {
+                    Err("there is no gossip key, and no standby responds from a private or listed \
+                     address")
                 }
                 None => Err("there is no standby"),
             }
         };
 
         Some(Replacement { old: old.id, plan: by })
-    }
-
-    /// Returns whether only its address keeps a live node from being a standby.
-    fn has_doubtful_standby(&self, voters: &VoterSet, membership: &Membership) -> bool {
-        self.candidates_at_any_address(voters, membership)
-            .any(|member| member.health == Health::Alive && self.has_doubtful_address(member))
     }
 
     /// Returns whether a lost voter is presumed to be partitioned (rule 2).

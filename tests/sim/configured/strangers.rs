@@ -7,8 +7,9 @@ use ringrift_proto::node::{Command, Input};
 use super::net::{Net, SECOND, addr, id};
 
 const TIMINGS: &str = "election: {heartbeat_interval: 1s, lease: 4s, peer_timeout: 10s}
-voters_replace_after: 20s
-allow_public_plaintext: true";
+voters_replace_after: 20s";
+
+const ALLOW_PUBLIC: &str = "allow_public_plaintext: true\n";
 
 /// Starts three voters in the /24 `subnet`, and returns their leader. `extra` follows their entries
 /// under `hosts`.
@@ -19,6 +20,10 @@ fn cluster(subnet: &str, extra: &str) -> (Net, usize) {
     for n in 1..=3 {
         net.start(&format!("v{n}"), addr(&format!("{subnet}.{n}:8770")), None);
     }
+
+    // On public addresses, they may be waiting for an operator.
+    net.run(SECOND * 5);
+    net.command(0, Command::StartWithout { missing: Vec::new() });
     let leader = net.wait_for_leader();
     (net, leader)
 }
@@ -100,20 +105,29 @@ fn workers_of_a_public_cluster_see_each_other_through_nat() {
 #[test]
 fn standby_is_promoted_only_at_an_address_that_vouches_for_it() {
     const OPEN: &str = "membership.open: true\nstandbys: all\n";
+    const LISTED: &str = "  d: 198.51.100.4\n";
     let with_key = format!("{OPEN}gossip.key_file: /k\n");
+    let listed_and_allowed = format!("{LISTED}{ALLOW_PUBLIC}");
+    let open_and_allowed = format!("{OPEN}{ALLOW_PUBLIC}");
     for (subnet, extra, address, is_promoted) in [
         ("10.0.0", "  d: 10.0.0.4\n", "10.0.0.4", true),
-        ("10.0.0", "  d: 10.0.0.4\n", "10.0.0.44", false),
+        ("10.0.0", "  d: 10.0.0.4\n", "10.0.0.44", true),
+        ("10.0.0", "  d: unresolved.example\n", "10.0.0.4", true),
         ("10.0.0", OPEN, "10.0.0.44", true),
-        ("198.51.100", "  d: 198.51.100.4\n", "198.51.100.4", true),
-        ("198.51.100", "  d: 198.51.100.4\n", "203.0.113.4", false),
+        ("198.51.100", LISTED, "198.51.100.4", true),
+        ("198.51.100", "  d: {address: [198.51.100.4, 203.0.113.4]}\n", "203.0.113.4", true),
+        ("198.51.100", LISTED, "203.0.113.4", false),
+        ("198.51.100", &listed_and_allowed, "203.0.113.4", true),
         ("198.51.100", OPEN, "203.0.113.4", false),
+        ("198.51.100", &open_and_allowed, "203.0.113.4", true),
         ("198.51.100", &with_key, "203.0.113.4", true),
     ] {
         let (mut net, leader) = cluster(subnet, extra);
         net.start("d", addr(&format!("{address}:8770")), None);
         net.run(SECOND * 15);
         assert!(is_alive(&net, leader, "d"), "{extra} at {address}");
+        let excluded = net.node(leader).status(net.now).excluded_standbys;
+        assert_eq!(excluded.contains(&id("d")), !is_promoted, "{extra} at {address}");
 
         net.kill((leader + 1) % 3);
         net.run(SECOND * 60);
@@ -127,13 +141,17 @@ fn standby_is_promoted_only_at_an_address_that_vouches_for_it() {
 }
 
 #[test]
-fn voter_that_was_missing_at_bootstrap_is_added_only_at_its_address() {
-    for (address, is_added) in [("10.0.0.3:8770", true), ("10.0.0.33:8770", false)] {
-        let hosts = "hosts: {v1: 10.0.0.1, v2: 10.0.0.2, v3: 10.0.0.3}";
+fn voter_that_was_missing_at_bootstrap_is_added_only_at_an_address_that_vouches_for_it() {
+    for (subnet, address, is_added) in [
+        ("10.0.0", "10.0.0.33:8770", true),
+        ("198.51.100", "198.51.100.3:8770", true),
+        ("198.51.100", "203.0.113.3:8770", false),
+    ] {
+        let hosts = format!("hosts: {{v1: {subnet}.1, v2: {subnet}.2, v3: {subnet}.3}}");
         let text = format!("voters: [v1, v2, v3]\n{TIMINGS}\n{hosts}");
         let mut net = Net::new(config::parse(&text).unwrap().config, 1);
-        let first = net.start("v1", addr("10.0.0.1:8770"), None);
-        net.start("v2", addr("10.0.0.2:8770"), None);
+        let first = net.start("v1", addr(&format!("{subnet}.1:8770")), None);
+        net.start("v2", addr(&format!("{subnet}.2:8770")), None);
         net.run(SECOND * 5);
         net.command(first, Command::StartWithout { missing: vec![id("v3")] });
         let leader = net.wait_for_leader();
