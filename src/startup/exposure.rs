@@ -41,6 +41,8 @@ pub fn check_new_node(config: &Config, me: NodeId, env: &Env) -> Result<(), Fail
          gossip.key_file: /etc/ringrift/keys\n  \
          If a firewall admits only your own machines to the port, add this line instead:\n    \
          allow_public_plaintext: true\n  \
+         If the machines share a private network, list their addresses on it under `hosts`. On a \
+         tailnet, you can turn on MagicDNS instead.\n  \
          If the cluster already exists, this machine cannot reach it",
         describe(&exposed)
     )))
