@@ -291,7 +291,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The gossip of {{ $labels.job }} can be forged, or its voters have different admin tokens'
-          description: '`ringrift-p2p status` names the voters and the remedy.'
+          description: '`ringrift-p2p status` names the nodes and the remedy.'
           runbook: docs/runbook.md#the-cluster-is-insecure
       - alert: RingriftProblem
         # The excluded problems either have their own alert, or reflect an operator's decision. A program that keeps

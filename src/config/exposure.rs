@@ -1,4 +1,4 @@
-//! Decides whether voters gossip on public addresses without a key.
+//! Decides whether nodes gossip on public addresses without a key.
 //!
 //! Such a cluster trusts whoever has, or can forge, a voter's address. `allow_public_plaintext`
 //! accepts that, for ports that a firewall protects.
@@ -18,16 +18,16 @@ impl Config {
         self.gossip.key_file.is_none() && !self.allow_public_plaintext
     }
 
-    /// Returns those of `voters` that are at a public address, if the configuration forbids that.
+    /// Returns those of `nodes` that are at a public address, if the configuration forbids that.
     #[must_use]
     pub fn exposed_nodes(
         &self,
-        voters: impl IntoIterator<Item = (NodeId, IpAddr)>,
+        nodes: impl IntoIterator<Item = (NodeId, IpAddr)>,
     ) -> Vec<(NodeId, IpAddr)> {
         if !self.forbids_public_voters() {
             return Vec::new();
         }
-        voters.into_iter().filter(|(_, ip)| !is_private(*ip)).collect()
+        nodes.into_iter().filter(|(_, ip)| !is_private(*ip)).collect()
     }
 
     /// Like [`Self::exposed_nodes`], for the voters in the file whose first address is an IP address.

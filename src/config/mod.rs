@@ -153,7 +153,7 @@ pub struct Config {
     pub explicit_keys: ExplicitKeys,
     pub membership: MembershipConfig,
     pub gossip: GossipConfig,
-    /// Whether voters may have public addresses although there is no gossip key.
+    /// Whether nodes may have public addresses although there is no gossip key.
     pub allow_public_plaintext: bool,
     /// Defaults for each host's HTTP server.
     pub http: HttpConfig,

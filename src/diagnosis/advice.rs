@@ -7,6 +7,9 @@ use ringrift_wire::NodeId;
 
 use crate::state::Snapshot;
 
+/// The maximum number of nodes listed by name.
+pub(super) const MAX_NAMED: usize = 5;
+
 /// Where to read how a rebuilt machine leaves the cluster that it has founded.
 const REBUILD_GUIDE: &str = "\"Another cluster contacts this node\" in docs/runbook.md";
 
@@ -46,6 +49,9 @@ pub(crate) fn send_key_remedy(file: &str, peers: &str) -> String {
 
 /// Returns how to run an admin command. With an admin group, it takes `sudo`.
 pub(super) fn admin_command(context: &Snapshot<'_>, command: &str) -> String {
+    if context.info.installation.is_demo {
+        return format!("`ringrift-p2p {command}`");
+    }
     let group = context.info.config.http.effective_admin_group(context.info.token.is_some());
     let sudo = if group.is_some() { "sudo " } else { "" };
     format!("`{sudo}ringrift-p2p {command}`")
@@ -55,16 +61,29 @@ pub(super) fn admin_command(context: &Snapshot<'_>, command: &str) -> String {
 /// only if they share a gossip key or an admin token.
 pub(super) fn can_administer(context: &Snapshot<'_>, node: NodeId) -> bool {
     node == context.view.status.node
+        || context.info.installation.is_demo
         || context.info.token.is_some()
         || !context.info.keys.load().public.keys.is_empty()
 }
 
 /// Returns how to run an admin command against `node`.
 pub(super) fn command(context: &Snapshot<'_>, node: NodeId, command: &str) -> String {
+    // The demo's nodes share one machine, on which a command reaches the first by default.
+    if context.info.installation.is_demo {
+        return admin_command(context, &format!("{command} --url {}", context.http_address(node)));
+    }
     if node != context.view.status.node && can_administer(context, node) {
         return admin_command(context, &format!("{command} --node {node}"));
     }
     on(context, node) + &admin_command(context, command)
+}
+
+/// Makes the `resume` that the protocol suggests for this node reach it in the demo too.
+pub(crate) fn address_own_resume(context: &Snapshot<'_>, text: String) -> String {
+    if !context.info.installation.is_demo {
+        return text;
+    }
+    text.replace("`ringrift-p2p resume`", &command(context, context.view.status.node, "resume"))
 }
 
 /// Returns the prefix of a command that must be typed on `node`, which is empty for this node.
@@ -113,6 +132,9 @@ pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
     }
     if !workers.is_empty() {
         command += " --lost-workers";
+    }
+    if context.info.installation.is_demo {
+        return Some(self::command(context, run_on, &command));
     }
     Some(prefix + &admin_command(context, &command))
 }
@@ -194,6 +216,11 @@ pub(super) fn unreachable_remedy(context: &Snapshot<'_>, ids: &[NodeId]) -> Stri
     format!("{remedy}: `{}`{log_hint}", installation.start_command)
 }
 
+/// Lists nodes, of which a large cluster may have too many to name.
+pub(super) fn list_nodes(nodes: &[String]) -> String {
+    join(&nodes[..nodes.len().min(MAX_NAMED)], nodes.len())
+}
+
 /// Lists the first names of `total`, for example `a, b and 3 more`.
 pub(super) fn join(names: &[impl AsRef<str>], total: usize) -> String {
     let mut parts: Vec<String> = names.iter().map(|name| name.as_ref().to_owned()).collect();
@@ -228,6 +255,17 @@ mod tests {
         info.keys.store(Arc::new(crate::state::ActiveKeys { public, ..Default::default() }));
         let advice = command(&context, other, "resume");
         assert_eq!(advice, "`sudo ringrift-p2p resume --node hetzner-cpu1`");
+    }
+
+    #[test]
+    fn demo_addresses_even_its_own_node() {
+        let (status, mut info) = (fixtures::leader(), info());
+        info.installation.is_demo = true;
+        let context = context_at(&status, &info, NOW);
+        for node in [status.node, id("hetzner-cpu1")] {
+            let expected = format!("`ringrift-p2p resume --url {}`", context.http_address(node));
+            assert_eq!(command(&context, node, "resume"), expected);
+        }
     }
 
     #[test]

@@ -100,6 +100,8 @@ kinds! {
     OldLeaders = "old_leaders" Warning:
         "the Python cluster that this node shadows has more than one leader",
     StrangerIgnored = "stranger_ignored" Warning: "without a key, this node ignores gossip from an unlisted public address",
+    StandbyExcluded = "standby_excluded" Warning:
+        "without a key, the address of a live standby keeps it from being promoted",
     AddressRefused = "address_refused" Warning: "a node advertises an unusable address",
     MembersFull = "members_full" Warning: "`membership.max_members` has kept a node from joining in the last minute",
     DiskFull = "disk_full" Warning: "the disk that holds the vote store is full",
@@ -107,7 +109,7 @@ kinds! {
     KeyFileUnusable = "key_file_unusable" Warning: "this node would fail to read its gossip keys on the next start",
     KeyFileChanged = "key_file_changed" Warning: "the key file differs from the gossip keys that this node uses",
     Insecure = "insecure" Warning:
-        "voters are on public addresses without a gossip key, accept plaintext despite one, or refuse each other's admin token",
+        "nodes are on public addresses without a gossip key, or voters accept plaintext despite one or refuse each other's admin token",
     Configuration = "configuration" Warning:
         "the node warned about its configuration at startup, or its settings differ from another node's",
     Stalls = "stalls" Info:

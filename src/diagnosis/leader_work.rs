@@ -7,7 +7,7 @@ use ringrift_proto::node::status::Ineligible;
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Eligibility, NodeId};
 
-use super::advice::{admin_command, join, keepalived_hint};
+use super::advice::{admin_command, command, join, keepalived_hint};
 use super::network::stranded_remedy;
 use super::{Kind, Problems};
 use crate::state::leader_work::{WorkPart, work_state};
@@ -55,7 +55,7 @@ impl<'a> Problems<'a> {
             );
             let fix = format!(
                 "{log_location} has its output. Once it is fixed, skip the wait with {}",
-                admin_command(context, "resume")
+                command(context, self.view.status.node, "resume")
             );
             self.add(Kind::WorkFailed, text, fix);
         }
@@ -63,7 +63,7 @@ impl<'a> Problems<'a> {
         for reason in &work.hook_failures {
             let fix = format!(
                 "{log_location} has its output. This clears when the hook next succeeds, or with {}",
-                admin_command(context, "resume --keep-drain")
+                command(context, self.view.status.node, "resume --keep-drain")
             );
             self.add(Kind::HookFailed, format!("On this node, {reason}"), fix);
         }
@@ -158,11 +158,12 @@ impl<'a> Problems<'a> {
                     );
                 }
                 // A restart clears the failures of all voters, but would interrupt work that serves.
-                let command = if self.is_work_failing() { "work restart" } else { "resume" };
-                format!(
-                    "Check the log for details{log_hint}. Once it is fixed: {}",
-                    admin_command(self.context, command)
-                )
+                let remedy = if self.is_work_failing() {
+                    admin_command(self.context, "work restart")
+                } else {
+                    command(self.context, self.view.status.node, "resume")
+                };
+                format!("Check the log for details{log_hint}. Once it is fixed: {remedy}")
             }
         }
     }

@@ -9,15 +9,13 @@ use ringrift_wire::{DecodeError, NodeId};
 use std::collections::BTreeSet;
 
 use super::advice::{
-    doubts_own_key, fetch_key_remedy, rebuild_remedy, send_key_remedy, sentence, share_key_remedy,
+    MAX_NAMED, doubts_own_key, fetch_key_remedy, rebuild_remedy, send_key_remedy, sentence,
+    share_key_remedy,
 };
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
 use crate::config::settings::{SECTIONS, drifted_section};
 use crate::state::succession::is_worker;
 use crate::telemetry::events;
-
-/// The maximum number of nodes listed by name.
-const MAX_NAMED: usize = 5;
 
 /// The maximum number of foreign senders that are listed.
 const MAX_SENDERS: usize = 5;
@@ -259,8 +257,9 @@ impl Problems<'_> {
             senders.join(", and from ")
         );
         let fix = "If the machine is no longer yours, block it in the firewall. If it is, connect it \
-                   over your private network, give all nodes a key, or list its address under `hosts` \
-                   on every node, with `standby: false` unless it may become a voter";
+                   over your private network, or give all nodes a key. If a firewall protects it, you \
+                   can instead list its address under `hosts` on every node, with `standby: false` \
+                   unless it may become a voter, and set `allow_public_plaintext: true`";
         self.add(Kind::StrangerIgnored, text, fix.to_owned());
     }
 

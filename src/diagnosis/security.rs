@@ -2,9 +2,10 @@
 //! admin tokens.
 
 use ringrift_proto::node::format_list;
+use ringrift_proto::transport_choice::is_stream_address;
 use ringrift_wire::NodeId;
 
-use super::advice::join;
+use super::advice::{join, list_nodes};
 use super::{Kind, Problems};
 
 const ENCRYPTION_GUIDE: &str = "\"Turn on encryption\" in docs/changes.md";
@@ -12,6 +13,7 @@ const ENCRYPTION_GUIDE: &str = "\"Turn on encryption\" in docs/changes.md";
 impl Problems<'_> {
     pub(super) fn check_security(&mut self) {
         self.check_public_voters();
+        self.check_public_observers();
         self.check_plaintext();
         self.check_admin_tokens();
     }
@@ -30,11 +32,42 @@ impl Problems<'_> {
              act as a voter",
             format_list(&names)
         );
-        let fix = format!(
-            "Follow {ENCRYPTION_GUIDE}. If a firewall protects the port, set \
-             `allow_public_plaintext: true` instead"
+        self.add(Kind::Insecure, text, public_address_remedy());
+    }
+
+    /// Reports the running non-voters at public addresses. They accept gossip from anywhere and pass
+    /// it on, so the voters' own filter does not keep an outsider out.
+    fn check_public_observers(&mut self) {
+        let status = self.view.status;
+        // Until the cluster has bootstrapped, a node may yet turn out to be a voter.
+        let config = &self.context.info.config;
+        let is_voter = |id| {
+            status.voter_set.contains(id)
+                || (status.voter_set.is_empty() && config.voters.contains(&id))
+        };
+
+        let running = status.members.iter().filter(|member| member.is_reachable());
+        let mut addresses = Vec::new();
+        for id in running.map(|member| member.id).chain([status.node]) {
+            if !is_voter(id)
+                && let Some(address) = self.context.gossip_address(id)
+                && !is_stream_address(address)
+            {
+                addresses.push((id, address.ip()));
+            }
+        }
+        let exposed = config.exposed_nodes(addresses);
+        if exposed.is_empty() {
+            return;
+        }
+
+        let names: Vec<String> = exposed.iter().map(|(id, _)| id.to_string()).collect();
+        let text = format!(
+            "Gossip is not encrypted, and anyone who reaches the public address of {} can join the \
+             cluster under a member's name",
+            list_nodes(&names)
         );
-        self.add(Kind::Insecure, text, fix);
+        self.add(Kind::Insecure, text, public_address_remedy());
     }
 
     /// Reports this node, and any voter, if it has a key but does not insist on it.
@@ -79,13 +112,25 @@ impl Problems<'_> {
     }
 }
 
+fn public_address_remedy() -> String {
+    format!(
+        "Follow {ENCRYPTION_GUIDE}. If a firewall protects the port, set \
+         `allow_public_plaintext: true` instead"
+    )
+}
+
 #[cfg(test)]
 mod tests {
+    use core::net::SocketAddr;
+    use ringrift_proto::membership::Health;
+    use ringrift_proto::node::Status;
+    use ringrift_proto::transport_choice::stream_address;
+    use ringrift_wire::NodeId;
     use std::sync::Arc;
 
     use crate::config::Config;
     use crate::diagnosis::problems;
-    use crate::http::fixtures::{context_at, info};
+    use crate::http::fixtures::{context_at, info, info_of};
     use crate::state::NodeInfo;
     use crate::telemetry::fixtures::{self, NOW};
 
@@ -105,5 +150,43 @@ mod tests {
         assert!(is_insecure("203.0.113.1:8770", false));
         assert!(!is_insecure("203.0.113.1:8770", true));
         assert!(!is_insecure("100.64.0.1:8770", false));
+    }
+
+    /// Returns whether `insecure` names `id`.
+    fn is_reported(status: &Status, info: &NodeInfo, id: NodeId) -> bool {
+        let problems = problems(&context_at(status, info, NOW));
+        problems
+            .iter()
+            .any(|problem| problem.code == "insecure" && problem.text.contains(id.as_str()))
+    }
+
+    #[test]
+    fn running_worker_at_a_public_address_is_insecure() {
+        let public = "203.0.113.4:8770".parse().unwrap();
+        for (address, health, expected) in [
+            (public, Health::Alive, true),
+            (public, Health::Dead, false),
+            ("10.0.0.4:8770".parse().unwrap(), Health::Alive, false),
+            (stream_address(1), Health::Alive, false),
+        ] {
+            let mut status = fixtures::leader();
+            let voters = Arc::clone(&status.voter_set);
+            let worker =
+                status.members.iter_mut().find(|member| !voters.contains(member.id)).unwrap();
+            worker.address = Some(address);
+            worker.health = health;
+            let id = worker.id;
+            assert_eq!(is_reported(&status, &info(), id), expected, "{address} {health:?}");
+        }
+    }
+
+    #[test]
+    fn worker_reports_its_own_public_address() {
+        let status = fixtures::observer();
+        for (address, expected) in [("203.0.113.4:8770", true), ("10.0.0.4:8770", false)] {
+            let address: SocketAddr = address.parse().unwrap();
+            let info = NodeInfo { address: address.into(), ..info_of(&status) };
+            assert_eq!(is_reported(&status, &info, status.node), expected, "{address}");
+        }
     }
 }

@@ -3,9 +3,10 @@
 use ringrift_proto::node::status::{VoteProblem, VoterStatus};
 use ringrift_proto::node::{describe_unresponsive, format_list, stranger_warning};
 use ringrift_proto::time::format_duration;
+use ringrift_proto::transport_choice::is_stream_address;
 use ringrift_wire::{Eligibility, NodeId};
 
-use super::advice::{admin_command, command, rescue_remedy, unreachable_remedy};
+use super::advice::{admin_command, command, list_nodes, rescue_remedy, unreachable_remedy};
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
 use crate::state::summary::duration;
 
@@ -13,6 +14,7 @@ impl Problems<'_> {
     pub(super) fn check_voters(&mut self) {
         self.check_suppressed_voters();
         self.check_missing_voters();
+        self.check_excluded_standbys();
         self.check_lost_stores();
         for voter in &self.view.status.voters {
             self.check_vote(voter);
@@ -60,6 +62,47 @@ impl Problems<'_> {
             fix += &format!(". {advice}");
         }
         self.add(Kind::VotersMissing, text, fix);
+    }
+
+    /// Reports the live standbys that the leader would not promote, before a voter is lost.
+    fn check_excluded_standbys(&mut self) {
+        let status = self.view.status;
+        // The leader's view decides, and a worker may see a node at another address.
+        if !status.voter_set.contains(status.node) {
+            return;
+        }
+
+        let mut unlisted = Vec::new();
+        let mut undialled = Vec::new();
+        for &id in &status.excluded_standbys {
+            match status.member(id).and_then(|member| member.address) {
+                Some(address) if !is_stream_address(address) => {
+                    unlisted.push(format!("{id} at {}", address.ip()));
+                }
+                _ => undialled.push(id.to_string()),
+            }
+        }
+
+        if !unlisted.is_empty() {
+            let text = format!(
+                "{} cannot replace a voter: without a gossip key, a standby is not promoted at an \
+                 unlisted public address",
+                list_nodes(&unlisted)
+            );
+            let fix = "If the machine is yours, list that address under `hosts` on every node, or \
+                       give all nodes a key. If a firewall protects the port, set \
+                       `allow_public_plaintext: true` instead";
+            self.add(Kind::StandbyExcluded, text, fix.to_owned());
+        }
+        if !undialled.is_empty() {
+            let text = format!(
+                "{} cannot replace a voter: without a gossip key, a standby is not promoted if it \
+                 is reachable only through its own outbound connections",
+                list_nodes(&undialled)
+            );
+            let fix = "Give all nodes a key, or run such a node with `--non-voting`";
+            self.add(Kind::StandbyExcluded, text, fix.to_owned());
+        }
     }
 
     /// Recommends a reachable standby in place of `old`, if possible one that the zones allow.
@@ -318,6 +361,7 @@ mod tests {
     use ringrift_client::api::Problem;
     use ringrift_proto::membership::Health;
     use ringrift_proto::node::status::{LastResponse, Status};
+    use ringrift_proto::transport_choice::stream_address;
     use ringrift_wire::{Eligibility, Refusal};
 
     use crate::diagnosis::problems;
@@ -403,5 +447,21 @@ mod tests {
         let voter = status.voters.iter_mut().find(|voter| voter.id == leader).unwrap();
         voter.last_response = Some((NOW, LastResponse::PreVoteRejected(Refusal::Store)));
         assert_eq!(codes(&status, None), ["vote_not_counted"]);
+    }
+
+    #[test]
+    fn standby_that_its_address_excludes_is_named() {
+        let mut status = fixtures::leader();
+        let id = other_live_voter(&status);
+        assert_eq!(texts(&status, "standby_excluded", id), [""; 0]);
+
+        status.excluded_standbys = vec![id];
+        let public = "203.0.113.4:8770".parse().unwrap();
+        for (address, expected) in [(public, "at 203.0.113.4"), (stream_address(1), "outbound")] {
+            let member = status.members.iter_mut().find(|member| member.id == id).unwrap();
+            member.address = Some(address);
+            let texts = texts(&status, "standby_excluded", id);
+            assert!(matches!(&texts[..], [text] if text.contains(expected)), "{texts:?}");
+        }
     }
 }

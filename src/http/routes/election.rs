@@ -7,6 +7,7 @@ use ringrift_client::api::{
 };
 use ringrift_proto::node::status::{PastElection, VoteOutcome, VoterStatus};
 
+use crate::diagnosis::advice;
 use crate::http::context::{RequestContext, name, names, seconds};
 use crate::state::history::OBSERVED;
 
@@ -15,6 +16,9 @@ pub(crate) fn response(context: &RequestContext<'_>) -> ElectionStatusResponse {
     let status = view.status;
     let cooldown =
         status.election.trigger_blocked_until.map_or(0.0, |until| context.seconds_until(until));
+
+    let mut why = view.why();
+    why.not_leading = why.not_leading.map(|text| advice::address_own_resume(context, text));
 
     ElectionStatusResponse {
         node_id: context.node_id(),
@@ -33,7 +37,7 @@ pub(crate) fn response(context: &RequestContext<'_>) -> ElectionStatusResponse {
         promise: promise(context),
         priority: priority(context),
         preemption: preemption(context),
-        why: view.why(),
+        why,
         cooldown_seconds: cooldown,
         drained: status.drained,
         last_elections: status

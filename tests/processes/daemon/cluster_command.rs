@@ -71,6 +71,32 @@ fn reports_events_and_stops_on_sigint() {
 }
 
 #[test]
+fn suggested_resume_reaches_the_drained_voter() {
+    let demo = start_demo(&[]);
+    let run = |line: &str| {
+        let output = program(&demo.net).args(line.split(' ').skip(1)).output();
+        let output = output.expect("run the binary");
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let drain_advice = || {
+        let status = status(&demo.net, 3)?;
+        let mut problems = status["problems"].as_array()?.iter();
+        let fix = problems.find(|problem| problem["code"] == "drained")?["fix"].as_str()?;
+        Some(fix.trim_matches('`').to_owned())
+    };
+    wait_for("a leader", || status(&demo.net, 3)?["leader_id"].as_str().map(drop));
+
+    run("ringrift-p2p drain --url 127.0.0.3");
+    let resume = wait_for("the advice", drain_advice);
+    let why = run("ringrift-p2p status --why --url 127.0.0.3");
+    assert!(why.split_whitespace().collect::<Vec<_>>().join(" ").contains(&resume), "{why}");
+
+    run(&resume);
+    wait_for("c to be resumed", || drain_advice().is_none().then_some(()));
+}
+
+#[test]
 fn command_moves_with_the_leader_and_ends_with_the_demo() {
     // Each copy holds a lock on one file for as long as any of its processes lives.
     let script = "exec 9>running; flock -n 9 || echo overlap; echo started >&2; sleep 600 & wait";
