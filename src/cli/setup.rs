@@ -53,7 +53,8 @@ pub struct SetupArgs {
     pub address: Option<IpAddr>,
     /// Connect to the other machines through this proxy: socks5://HOST:PORT or http://HOST:PORT
     ///
-    /// The setting is saved for the node. Default: ALL_PROXY, if Tailscale runs in userspace mode.
+    /// The setting is saved for the node. With --config, pass it to the node instead. Default:
+    /// ALL_PROXY, if Tailscale runs in userspace mode.
     #[arg(long, value_name = "URL")]
     pub proxy: Option<String>,
     /// Replace the named machine, which leaves the cluster permanently

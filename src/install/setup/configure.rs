@@ -12,7 +12,7 @@ use super::marker::Marker;
 use super::member_options::role_failure;
 use super::plan::{Context, Plan};
 use super::steps::{DesiredFile, Manifest, Step};
-use super::{keygen, machine, proxy, rebuild};
+use super::{keygen, machine, private_file, proxy, rebuild};
 use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::identify;
 use crate::config::local::{LocalNode, machine_id};
@@ -137,6 +137,15 @@ impl<'a> Join<'a> {
             );
         }
 
+        plan.is_config_private = response.is_config_private;
+        if plan.is_config_private {
+            plan.notes += &format!(
+                "Other users cannot read {}, because it is private on {}.\n",
+                layout.config.display(),
+                response.from
+            );
+        }
+
         let config = parse_config(&response.config)?;
         if let Some(data) = KeptData::find(layout, &config, name) {
             data.check_join(&config, &response.voters)?;
@@ -176,7 +185,8 @@ fn plan_files(
     plan.steps.extend(key_file.step(manifest)?);
     plan.steps.extend(local_files(layout, manifest, local, config)?);
     // Write this file last, because its presence marks the machine as set up.
-    plan.steps.extend(DesiredFile::new(&layout.config, text, 0o644).step(manifest)?);
+    let mode = private_file::initial_mode(plan.is_config_private);
+    plan.steps.extend(DesiredFile::new(&layout.config, text, mode).step(manifest)?);
 
     if layout.start_method == StartMethod::User {
         plan.notes += "Without sudo, `setup` installs no service. To get one, run `setup --remove \
@@ -274,9 +284,16 @@ mod tests {
 
     /// Plans a join as if the cluster had admitted the machine, and had sent `config`.
     fn join(fixture: &Fixture, options: &SetupOptions, config: &str) -> Result<Plan, Failure> {
+        join_with(fixture, options, admission(id("b"), config))
+    }
+
+    fn join_with(
+        fixture: &Fixture,
+        options: &SetupOptions,
+        admission: Admission,
+    ) -> Result<Plan, Failure> {
         let secret = Secret::derive(&ringrift_wire::Key::new([7; 32]), 0);
         let token = Invitation { nodes: Vec::new(), secret };
-        let admission = admission(id("b"), config);
         fixture.plan(options, |context| Join::new(context, &token)?.plan(admission))
     }
 
@@ -321,6 +338,17 @@ mod tests {
         );
         assert_eq!(fs::read_to_string(&fixture.layout.config).unwrap(), CONFIG);
         assert!(!fixture.saved_node().witness);
+    }
+
+    #[test]
+    fn configuration_is_as_private_as_on_the_inviting_node() {
+        for is_private in [false, true] {
+            let fixture = Fixture::new();
+            let mut admission = admission(id("b"), CONFIG);
+            admission.response.is_config_private = is_private;
+            fixture.apply(join_with(&fixture, &options(), admission).unwrap());
+            assert_eq!(config::recorded_port::is_private(&fixture.layout.config), is_private);
+        }
     }
 
     #[test]

@@ -34,6 +34,7 @@ pub(super) fn admission(name: NodeId, config: &str) -> Admission {
     let response = JoinResponse {
         from: "a".to_owned(),
         config: config.to_owned(),
+        is_config_private: false,
         keys: String::new(),
         seeds: BTreeMap::new(),
         address: OWN_IP,

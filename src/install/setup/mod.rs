@@ -131,6 +131,7 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
         return remove::run(&layout, manifest, options);
     }
 
+    proxy::check_can_be_saved(options)?;
     let options =
         &SetupOptions { proxy: proxy::choose(options.proxy.as_deref())?, ..options.clone() };
     let token = join_token::read_token(options.join.as_deref())?;
@@ -198,7 +199,8 @@ fn plan_changes(
                 .map_err(Failure::nothing_changed)?;
         }
         work_steps.extend(work::volumes::steps(layout, work, config, plan.name)?);
-        if layout.start_method != StartMethod::User && private_file::is_private_copy(context) {
+        let is_private = plan.is_config_private || private_file::is_private_copy(context);
+        if layout.start_method != StartMethod::User && is_private {
             steps.extend(private_file::port_step(context, config, plan.name)?);
             work_steps.extend(private_file::group_step(context, work)?);
         }

@@ -47,6 +47,8 @@ pub(super) struct Plan {
     pub(super) replaces: Option<NodeId>,
     /// The configuration of a machine that has none yet.
     pub(super) new_config: Option<Config>,
+    /// Whether that configuration comes from a node on which not every user can read it.
+    pub(super) is_config_private: bool,
     /// The voters in the user's own file, who may not all be set up yet.
     pub(super) listed_voters: Vec<NodeId>,
     /// Whether the machine's files appear to come from a backup.
@@ -63,6 +65,7 @@ impl Plan {
             steps: Vec::new(),
             replaces: None,
             new_config: None,
+            is_config_private: false,
             listed_voters: Vec::new(),
             is_restored: false,
             notes: String::new(),

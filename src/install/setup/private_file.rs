@@ -1,4 +1,5 @@
-//! Keeps the copy of a private file from `setup --config` private, since it may contain passwords.
+//! Keeps the copy of a private file private, since it may contain passwords. The copy comes from
+//! `setup --config`, or from the inviting node.
 //!
 //! The copy belongs to root, so that the node cannot change it, and the service's group can read it.
 
@@ -19,16 +20,17 @@ use crate::install::sandbox::Sandbox;
 use crate::system::accounts::{find_group, find_user};
 use crate::system::entry::Entry;
 
-/// Returns whether the installed file is, or will be, the private copy of a supplied one.
+/// Returns the mode with which a copy is written. [`group_step`] then shares a private one.
+pub(super) const fn initial_mode(is_private: bool) -> u32 {
+    if is_private { 0o600 } else { 0o644 }
+}
+
+/// Returns whether `setup` has installed a private file, or is about to install a supplied one.
 pub(super) fn is_private_copy(context: Context<'_>) -> bool {
     let Context { layout, manifest, supplied, .. } = context;
     match supplied {
         Some(file) if !file.is_installed => file.is_private,
-        _ => {
-            manifest.lists(&layout.config)
-                && !manifest.has_generated(&layout.config)
-                && recorded_port::is_private(&layout.config)
-        }
+        _ => manifest.lists(&layout.config) && recorded_port::is_private(&layout.config),
     }
 }
 

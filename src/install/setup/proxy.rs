@@ -4,6 +4,8 @@ use core::net::IpAddr;
 use std::env;
 use std::sync::LazyLock;
 
+use super::environment_file;
+use super::options::SetupOptions;
 use crate::config::in_tailscale_range;
 use crate::exit::Failure;
 use crate::net::tailscale;
@@ -27,6 +29,24 @@ pub(super) fn choose(flag: Option<&str>) -> Result<Option<String>, Failure> {
         ));
     }
     Ok(Some(url))
+}
+
+/// Refuses `--proxy` beside `--config`, because the proxy is saved in `node.json`, which a machine
+/// with the user's own file does not have.
+///
+/// # Errors
+/// Exit status 64.
+pub(super) fn check_can_be_saved(options: &SetupOptions) -> Result<(), Failure> {
+    if options.config.is_none() || options.proxy.is_none() {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "--proxy cannot be saved with --config. Give it to the node instead, and repeat this \
+         command without it: add `--proxy URL` to RINGRIFT_OPTIONS in {}, or without a service, to \
+         `ringrift-p2p run`",
+        environment_file::PATH
+    ))
+    .nothing_changed())
 }
 
 fn from_env() -> Option<String> {

@@ -585,7 +585,11 @@ impl Update<'_> {
             )));
         }
 
-        if local.address != self.saved.address && self.machine.can_start_over() {
+        // A rewrite would publish a private file, and `node.json` overrides its address anyway.
+        if local.address != self.saved.address
+            && self.machine.can_start_over()
+            && !config::recorded_port::is_private(&layout.config)
+        {
             let text = fs::read_to_string(&layout.config)?;
             return Ok(Some(config::generate::with_address(&text, local.name, address)));
         }

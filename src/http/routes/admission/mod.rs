@@ -27,7 +27,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::config::{self, LoadedConfig, MAX_FILE_BYTES, text};
+use crate::config::{self, LoadedConfig, MAX_FILE_BYTES, recorded_port, text};
 use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::net::encryption::keyring::Keyring;
@@ -82,9 +82,11 @@ impl Server {
 
         let seeds =
             seed_nodes.iter().map(|(id, seed_address)| (id.to_string(), *seed_address)).collect();
+        let config_path = shared.info.config.path.as_deref();
         let join_response = JoinResponse {
             from: local_node.to_string(),
             config,
+            is_config_private: config_path.is_some_and(recorded_port::is_private),
             keys,
             seeds,
             address: address.ip(),

@@ -25,6 +25,7 @@ fn file_is_installed_unchanged_and_never_replaced() {
     a.write("mine.yaml", "\u{feff}# Mine.\r\nvoters: [a]\r\nhosts: {a: 10.99.0.1}\r\nssh: {}");
     a.run_ok(&format!("{INSTALL} --dry-run"));
     assert!(!a.run("ls /etc/ringrift").0);
+    a.assert_refused(&format!("{INSTALL} --proxy socks5://localhost:1055"), "RINGRIFT_OPTIONS");
 
     let output = a.run_ok(INSTALL);
     assert!(output.contains("not encrypted"), "{output}");

@@ -1,4 +1,4 @@
-//! `setup --config` with a file that other users cannot read.
+//! `setup --config` and `setup --join` with a file that other users cannot read.
 
 use super::CONFIG;
 use super::booted::SETUP;
@@ -32,5 +32,28 @@ fn private_file_stays_private() {
         a.wait_until(&format!("{NOBODY} ringrift-p2p leader"));
 
         a.run(&format!("{SETUP} --remove --purge; test ! -e /etc/ringrift"));
+    });
+}
+
+#[test(part = "systemd")]
+fn joining_machine_keeps_the_file_private() {
+    on_machines(|[a, b]| {
+        a.run(
+            "umask 077; /tmp/dist/ringrift-p2p keygen >/root/keys
+             install -D -m 600 /root/keys /etc/ringrift/keys
+             printf 'voters: [a]\\nhosts.a: 10.99.0.1\\ngossip.key_file: /etc/ringrift/keys\\n' >/root/mine.yaml",
+        );
+        a.run(&format!("{SETUP} --config /root/mine.yaml"));
+        let token = a.run("ringrift-p2p invite --quiet");
+
+        let owner = || b.run(&format!("stat -c '%a %U:%G' {CONFIG}"));
+        b.run(&format!("{SETUP} --join {token}"));
+        assert_eq!(owner(), "640 root:ringrift-p2p");
+        b.wait_until(&format!("{NOBODY} ringrift-p2p leader"));
+        assert!(b.run(SETUP).starts_with("Already up to date."));
+
+        b.run(&format!("useradd app; {SETUP} --user app -- sleep infinity"));
+        assert_eq!(owner(), "640 root:app");
+        b.wait_until("ringrift-p2p leader");
     });
 }
