@@ -73,6 +73,8 @@ enum Cause {
     Export,
     InvisibleCharacter,
     Malformed,
+    /// The assignment was appended to a line that had no line ending.
+    Appended,
     /// The line is part of the value that starts in this one.
     InsideValue(usize),
     InsideComment,
@@ -93,6 +95,10 @@ impl Cause {
                 rewrite,
             ),
             Self::Malformed => (format!("the line does not start with `{name}=`"), rewrite),
+            Self::Appended => (
+                "it has been appended to another assignment or a comment".to_owned(),
+                format!("Insert a line break before the last `{name}=` in that line"),
+            ),
             Self::InsideValue(start) => (
                 format!("it is part of the value that starts in line {start}"),
                 "Close that value's quote, or remove its final backslash".to_owned(),
@@ -165,6 +171,13 @@ fn find(bytes: &[u8], file: &EnvironmentFile) -> Vec<LostLine> {
 
 fn examine(number: usize, line: &str, file: &EnvironmentFile) -> Option<LostLine> {
     let visible = visible_text(line);
+    if file.rejection.is_none()
+        && let Some((name, value)) = appended_token(&visible)
+    {
+        let (name, value) = (name.to_owned(), value.to_owned());
+        return Some(LostLine { number, name, value, cause: Cause::Appended, is_logged: false });
+    }
+
     let (name, value) = intended_assignment(&visible)?;
     if file.accepted().any(|accepted| accepted.name == name && *accepted.lines.start() == number) {
         return None;
@@ -209,6 +222,37 @@ fn visible_text(line: &str) -> String {
         }
     }
     visible.trim().to_owned()
+}
+
+/// Finds a token that `>>` or `tee -a` has joined to the last line of a file, and its value.
+fn appended_token(line: &str) -> Option<(&'static str, &str)> {
+    for name in TOKEN_VARIABLES {
+        if let Some((before, value)) = line.rsplit_once(&format!("{name}="))
+            && !value.is_empty()
+            && !value.contains(' ')
+            && is_complete_line(before)
+        {
+            return Some((name, value));
+        }
+    }
+    None
+}
+
+/// Returns whether `text`, which precedes a token's name, is a line of its own rather than a way to
+/// introduce or to mention that name.
+fn is_complete_line(text: &str) -> bool {
+    let last_word = text.rsplit([' ', '=', '"', '\'', '#', ';']).next().unwrap_or_default();
+    let is_name_prefix =
+        last_word.ends_with('_') && last_word.chars().all(|c| c.is_ascii_uppercase() || c == '_');
+    if is_name_prefix || text.ends_with(['$', '{']) || text.contains("Environment=") {
+        return false;
+    }
+
+    // A comment may well show an assignment, but not in the middle of a word.
+    if text.starts_with(['#', ';']) || text.contains(" #") {
+        return text.ends_with(|c: char| c.is_alphanumeric() || ".=)".contains(c));
+    }
+    text.split_once('=').is_some_and(|(name, _)| is_variable_name(name.trim()))
 }
 
 /// Returns the variable that a line is meant to set, and the text after its name.
@@ -264,6 +308,14 @@ mod tests {
             ("\nEnvironment=TOKEN=hunter2", "does not start with", false),
             ("\ndeclare -x TOKEN=hunter2", "does not start with", true),
             ("\nTOKEN: hunter2", "does not start with", false),
+            ("\nA=1TOKEN=hunter2", "appended", false),
+            ("\nA=TOKEN=hunter2", "appended", false),
+            ("\nA='x y'TOKEN=hunter2", "appended", false),
+            ("\nA=x_TOKEN=hunter2", "appended", false),
+            ("\nTOKEN=oldTOKEN=hunter2", "appended", false),
+            ("\nB=1 TOKEN=hunter2", "appended", false),
+            ("\n# A comment.TOKEN=hunter2", "appended", false),
+            ("\n#TOKEN=TOKEN=hunter2", "appended", false),
             ("A='x\nTOKEN=hunter2", "starts in line 1", false),
             ("export A='x\nTOKEN=hunter2", "starts in line 1", true),
             ("A=x\\\nTOKEN=hunter2", "starts in line 1", false),
@@ -306,6 +358,7 @@ mod tests {
             "TOKEN=1\nexport TOKEN",
             "TOKEN_FILE=/token\r\nA=1\rB=2",
             "A=$TOKEN\nB=${TOKEN:-x}\nOLD_TOKEN=1\nC=1 # TOKEN=2",
+            "#TOKEN=1\n#OLD_TOKEN=1\n#Environment=TOKEN=1\n# Set `TOKEN=1`\nA=-e MY_TOKEN=1",
             "export=1\nexported=1\nA=export B=1",
             "# export TOKEN=1\n ;export B=1\n# Zürich",
             "\u{feff}# A comment\nA=1",

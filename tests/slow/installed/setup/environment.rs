@@ -110,6 +110,8 @@ fn environment_file_fails_the_check_exactly_if_the_token_is_lost() {
             b"\0\n",
             b"\n\xc2\xa0",
             b"\nexport ",
+            b"\nSITE=1",
+            b"\n# The last line",
         ]
         .into_iter()
         .enumerate()
@@ -129,7 +131,7 @@ fn environment_file_fails_the_check_exactly_if_the_token_is_lost() {
             assert!(!report.contains(SECRET), "{context}");
             lost_count += usize::from(!is_valid);
         }
-        assert!(lost_count >= 6);
+        assert!(lost_count >= 8);
         assert!(a.run(SETUP).contains("systemd ignores"), "an upgrade only warns");
     });
 }
