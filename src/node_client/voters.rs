@@ -135,22 +135,22 @@ fn is_retryable(refusal: &RefusalResponse) -> bool {
     )
 }
 
-/// Waits until `node` no longer lists `name` as a voter, and returns whether that happened in time.
+/// Waits until `node` no longer lists `name` as a voter.
 ///
 /// A leader responds as soon as it accepts its own removal, which its successor then carries out.
 /// Stopping its node before that could cost the cluster its quorum.
 ///
 /// # Errors
-/// Exit status 69 unless the removal is known to be complete or pending. That is not a refusal,
-/// because leadership may have moved.
-pub fn wait_until_removed(node: &NodeUrl, name: &str) -> Result<bool, Failure> {
+/// Exit status 69 unless the removal is known to be complete. That is not a refusal, because the
+/// removal may be pending, and leadership may have moved.
+pub fn wait_until_removed(node: &NodeUrl, name: &str) -> Result<(), Failure> {
     let deadline = Instant::now() + LEADER_REMOVAL_TIMEOUT;
     let last_read = loop {
         let read = node.read_as_admin::<VotersResponse>("/voters");
         if let Ok((_, current)) = &read
             && current.voters.iter().all(|voter| voter.node_id != name)
         {
-            return Ok(true);
+            return Ok(());
         }
         // Until the deadline, `node` may not have heard of the removal yet.
         if Instant::now() >= deadline {
@@ -161,7 +161,10 @@ pub fn wait_until_removed(node: &NodeUrl, name: &str) -> Result<bool, Failure> {
 
     let (_, current) = last_read.map_err(|failure| failure.outcome_unknown("voters"))?;
     if current.next.is_some_and(|next| next.node_id == name) {
-        return Ok(false);
+        return Err(Failure::unavailable(format!(
+            "{name} is still a voter, so do not stop its node yet. Its removal is pending until \
+             another voter has taken over: wait until `ringrift-p2p voters` no longer lists it"
+        )));
     }
     Err(Failure::unavailable(format!(
         "{name} is still a voter, so do not stop its node. Its removal was cancelled, or too few \

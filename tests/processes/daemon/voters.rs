@@ -364,3 +364,18 @@ fn export_keeps_address_lists() {
     });
     assert!(export.ends_with(hosts), "{export}");
 }
+
+#[test]
+fn export_keeps_the_order_of_the_file() {
+    let mut cluster = DynamicCluster::new(3, "");
+    cluster.config.replace("voters: [a, b, c]", "voters: [e, b, c]");
+    [0, 1, 2, 4].into_iter().for_each(|node| cluster.start(node));
+    cluster.wait_voters(&["b", "c", "e"]);
+    let leader = wait_for("a leader", || cluster.leader());
+    wait_for("a to be added", || {
+        (cluster.command(leader, &["add", "a"]).0 == Some(0)).then_some(())
+    });
+
+    let exported = cluster.command_ok(leader, &["export"]);
+    assert!(exported.starts_with("voters:\n  - e\n  - b\n  - c\n  - a\n"), "{exported}");
+}

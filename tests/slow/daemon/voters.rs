@@ -4,9 +4,11 @@ use core::time::Duration;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 
+use support::cluster::{Timing, on_loopback};
 use support::daemon::voters::{CHANGE_TIMEOUT, DynamicCluster, HOSTS, address, name};
+use support::node::Node;
 use support::process::Process;
-use support::{poll_until, wait_for};
+use support::{NAMES, poll_until, wait_for};
 
 /// Machines are lost permanently and new ones start under other names, with no operator commands.
 /// Set `VOTERS_DEATHS=50` for a longer run.
@@ -171,4 +173,31 @@ fn one_word_confirms_the_lost_workers_but_not_a_standby() {
         assert_eq!(code, Some(expected), "{rescue:?}: {printed}");
     }
     cluster.wait_voters(&["a"]);
+}
+
+/// A script goes on to stop the node once the command has succeeded.
+#[test]
+fn pending_removal_is_no_success() {
+    let voters = [0, 1, 2];
+    let mut cluster = on_loopback(voters.len(), Timing::AUTO);
+    cluster.config.append("hooks.grace: 120s\n");
+    let work = ["sh", "-c", "trap '' TERM; touch started; until [ -e saved ]; do sleep 1; done"];
+    for node in voters {
+        cluster.start_with(node, cluster.command_of(node, Node::named(NAMES[node]).exec(&work)));
+    }
+    let (leader, _) = cluster.wait_agreed(&voters);
+    cluster.wait_settled();
+    wait_for("the work", || cluster.dir.path().join("started").exists().then_some(()));
+
+    let output =
+        cluster.cli(leader, &["voters", "remove", NAMES[leader], "--yes"]).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(69), "{error}");
+    assert!(error.contains("pending"), "{error}");
+
+    std::fs::write(cluster.dir.path().join("saved"), "").unwrap();
+    let other = (leader + 1) % voters.len();
+    wait_for("the removal", || {
+        cluster.status(other).0["voters"][NAMES[leader]].is_null().then_some(())
+    });
 }
