@@ -1,8 +1,10 @@
 //! Sends admin commands to a node, and explains its refusals.
 
+use core::net::SocketAddr;
 use core::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
+use nix::unistd::Uid;
 use ringrift_client::api::{ErrorCode, RefusalResponse};
 use ringrift_wire::NodeId;
 use serde::Serialize;
@@ -104,6 +106,10 @@ pub fn refused(
         (StatusCode::UNAUTHORIZED, _) if had_token => {
             format!("{addr} rejected the admin token: check {}", token::VARIABLE)
         }
+        // Only a node that has a token gives this refusal to its own machine.
+        (StatusCode::UNAUTHORIZED, _) if is_loopback(addr) => {
+            missing_token_message(addr, Uid::effective().is_root())
+        }
         (StatusCode::UNAUTHORIZED, _) => format!(
             "{addr} accepts commands only from its own machine or with its admin token: \
              run this there, or set {}",
@@ -139,6 +145,24 @@ pub fn refused(
 
     let exit = if refusal.may_have_taken_effect() { Exit::Unavailable } else { Exit::Refused };
     Failure { error_code: code, ..Failure::new(exit, message) }
+}
+
+fn is_loopback(addr: &str) -> bool {
+    addr.starts_with("localhost:")
+        || addr.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_loopback())
+}
+
+/// Says how to get the admin token of the node on this machine. Root can read it in the service's
+/// environment file.
+fn missing_token_message(addr: &str, is_root: bool) -> String {
+    let variable = token::VARIABLE;
+    if is_root {
+        return format!("{addr} requires its admin token: set {variable} or {variable}_FILE");
+    }
+    format!(
+        "{addr} requires its admin token: run `sudo {}`, or set {variable}",
+        absolute_command_line()
+    )
 }
 
 /// Returns this process's command line with the program's full path, because `sudo` may have a PATH
@@ -190,6 +214,18 @@ mod tests {
         assert!(failure.message.contains("run this there, or set RINGRIFT"), "{failure}");
         let failure = refused("x:1", StatusCode::UNAUTHORIZED, &unauthorized, true);
         assert!(failure.message.contains("rejected the admin token"), "{failure}");
+    }
+
+    #[test]
+    fn own_machine_is_told_to_use_sudo_for_the_token() {
+        let refusal = RefusalResponse { error: NO_EXPLANATION.to_owned(), ..Default::default() };
+        for addr in ["127.0.0.1:8770", "[::1]:8770", "localhost:8770"] {
+            let failure = refused(addr, StatusCode::UNAUTHORIZED, &refusal, false);
+            assert!(failure.message.contains("requires its admin token"), "{failure}");
+        }
+        for is_root in [false, true] {
+            assert_eq!(missing_token_message("x", is_root).contains("`sudo "), !is_root);
+        }
     }
 
     #[test]
