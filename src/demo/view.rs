@@ -77,6 +77,10 @@ impl ClusterTable {
         self.rows.iter().filter(|row| row.is_alive).count()
     }
 
+    fn is_alive(&self, name: &str) -> bool {
+        self.rows.iter().any(|row| row.name == name && row.is_alive)
+    }
+
     fn has_quorum(&self) -> bool {
         2 * self.alive_count() > self.rows.len()
     }
@@ -86,6 +90,9 @@ impl ClusterTable {
         let Some(Leader { name, term, election_time }) = &self.leader else {
             return match (&self.reason, previous) {
                 (Some(reason), _) => format!("no leader: {reason}"),
+                (None, Some(previous)) if self.is_alive(previous) => {
+                    "no leader: waiting for the election".to_owned()
+                }
                 (None, Some(previous)) => format!("no leader: {previous} has just failed"),
                 (None, None) => "no leader: the voters are not responding yet".to_owned(),
             };
@@ -131,8 +138,10 @@ impl ClusterTable {
             Some(pid) => format!("To kill the leader, run in another terminal: kill -9 {pid}"),
             None => String::new(),
         });
-        // Link to a live voter, since a dead one serves no page.
-        lines.push(match self.rows.iter().find(|row| row.is_alive) {
+        // The page must survive that command. The last voter is the least likely to lead later.
+        let survivor =
+            self.rows.iter().rfind(|row| row.is_alive && Some(row.name.as_str()) != leader);
+        lines.push(match survivor.or(leader_row) {
             Some(row) => format!("Status page: http://{}", row.address),
             None => String::new(),
         });
@@ -467,6 +476,24 @@ mod tests {
         let lines = table.lines(Some("a"), Painter::default());
         assert_eq!(lines[0], "b took over from a within 0.02 s");
         assert!(lines.iter().any(|line| line.ends_with("http://127.0.0.2:8770")), "{lines:?}");
+    }
+
+    #[test]
+    fn linked_page_survives_the_suggested_kill() {
+        for (leader, expected) in [("a", "127.0.0.2:8770"), ("b", "127.0.0.1:8770")] {
+            let mut table = table(Some(leader));
+            table.rows[1].address = "127.0.0.2:8770".to_owned();
+            let lines = table.lines(None, Painter::default());
+            assert!(lines.contains(&format!("Status page: http://{expected}")), "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn leader_that_hands_over_has_not_failed() {
+        let mut gap = ClusterTable { reason: None, ..table(None) };
+        assert!(!gap.headline(Some("a")).contains("failed"));
+        gap.rows[0].is_alive = false;
+        assert!(gap.headline(Some("a")).contains("a has just failed"));
     }
 
     #[test]
