@@ -1,5 +1,8 @@
 //! The load balancer probes `GET /health`, `/ready` and `/leader`, the initial state of `/events`,
 //! and service discovery.
+//!
+//! These are the responses to a reader. Any other caller gets the same status code, but instead of
+//! the details, a field `withheld` that says how to become a reader.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

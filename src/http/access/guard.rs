@@ -33,6 +33,7 @@ use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
 use ringrift_client::api::ErrorCode;
 
+use crate::config::local_addrs::source_address;
 use crate::http::response::HttpResponse;
 use crate::state::NodeInfo;
 
@@ -52,14 +53,32 @@ impl ConnAddrs {
     fn is_local(self) -> bool {
         self.peer.ip().to_canonical().is_loopback()
     }
+
+    /// Returns whether the peer has the source address with which this machine connects to itself.
+    /// That is the local address, or for a secondary IPv4 address, the primary one.
+    pub(super) fn is_from_this_machine(self) -> bool {
+        let peer = self.peer.ip().to_canonical();
+        let mut local = self.local;
+        local.set_ip(local.ip().to_canonical());
+        source_address(local).is_ok_and(|source| source == peer)
+    }
 }
 
-/// Whether the node would accept a POST from the web page that it is about to serve.
+/// Whether the node would accept a command from the web page that it is about to serve, or why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::http) enum PostPolicy {
     Open,
     WithToken,
-    Never,
+    /// The page was opened under a name that is not this node's.
+    ForeignName,
+    /// The page was opened through a proxy on this machine.
+    LocalProxy,
+    /// The browser is on this machine, but its user is not known to be an admin.
+    Unidentified,
+    /// The browser is on another machine, or may be.
+    Remote,
+    /// The admin token is configured, but empty.
+    EmptyToken,
 }
 
 impl PostPolicy {
@@ -68,29 +87,29 @@ impl PostPolicy {
         match self {
             Self::Open => "open",
             Self::WithToken => "token",
-            Self::Never => "never",
+            Self::ForeignName => "foreign_name",
+            Self::LocalProxy => "local_proxy",
+            Self::Unidentified => "unidentified",
+            Self::Remote => "remote",
+            Self::EmptyToken => "empty_token",
         }
     }
 }
 
-/// Decides whether the web page shows its buttons. Applies the rules of [`admit_post`] except for
-/// `Origin` and `Sec-Fetch-Site`, which on this request describe only where the user navigated
-/// from.
-pub(in crate::http) fn post_policy(
+/// Returns why [`admit_post`] would reject the commands of the web page, whoever sends them. `Origin`
+/// and `Sec-Fetch-Site` do not count, because on this request they describe only where the user
+/// navigated from.
+pub(in crate::http) fn post_obstacle(
     parts: &Parts,
     addrs: ConnAddrs,
     info: &NodeInfo,
-    is_admin: bool,
-) -> PostPolicy {
-    let is_local = addrs.is_local();
-    if !names_this_node(parts, addrs, info) || (is_local && is_proxied(&parts.headers)) {
-        PostPolicy::Never
-    } else if info.token.is_some() {
-        PostPolicy::WithToken
-    } else if is_admin {
-        PostPolicy::Open
+) -> Option<PostPolicy> {
+    if addrs.is_local() && is_proxied(&parts.headers) {
+        Some(PostPolicy::LocalProxy)
+    } else if names_this_node(parts, addrs, info) {
+        None
     } else {
-        PostPolicy::Never
+        Some(PostPolicy::ForeignName)
     }
 }
 
@@ -219,7 +238,6 @@ fn is_same_origin(origin: &HeaderValue, host: Option<&Authority>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::token::Token;
     use crate::http::fixtures::{head, info, post};
     use crate::telemetry::tailscale::TailscaleHealth;
     use hyper::Method;
@@ -316,20 +334,14 @@ mod tests {
     }
 
     #[test]
-    fn post_policy_matches_guard() {
-        let with_token = NodeInfo { token: Token::new("t0ken"), ..info() };
-        let policy = |headers: &[(&str, &str)], info: &NodeInfo, is_admin| {
-            post_policy(&head(Method::GET, "/", headers), addrs(LOOPBACK, LOOPBACK), info, is_admin)
+    fn post_obstacle_matches_guard() {
+        let obstacle = |headers: &[(&str, &str)]| {
+            post_obstacle(&head(Method::GET, "/", headers), addrs(LOOPBACK, LOOPBACK), &info())
         };
         // Following a link from another site opens the same page.
-        let link = [("host", "localhost"), ("sec-fetch-site", "cross-site")];
-        assert_eq!(policy(&link, &info(), true), PostPolicy::Open);
-        assert_eq!(policy(&link, &info(), false), PostPolicy::Never);
-        assert_eq!(policy(&link, &with_token, false), PostPolicy::WithToken);
-        for refused in [("host", "evil.example"), ("x-forwarded-for", "10.0.0.1")] {
-            assert_eq!(policy(&[refused], &info(), true), PostPolicy::Never);
-            assert_eq!(policy(&[refused], &with_token, false), PostPolicy::Never);
-        }
+        assert_eq!(obstacle(&[("host", "localhost"), ("sec-fetch-site", "cross-site")]), None);
+        assert_eq!(obstacle(&[("host", "evil.example")]), Some(PostPolicy::ForeignName));
+        assert_eq!(obstacle(&[("x-forwarded-for", "10.0.0.1")]), Some(PostPolicy::LocalProxy));
     }
 
     #[test]

@@ -6,11 +6,11 @@
 //! | sends the admin token | | | admin | admin |
 //! | root, the node's user or the group, on the Unix socket | admin | admin | read | admin |
 //! | any other process on this machine | local | admin | read | read |
-//! | a member, `http.readers`, or sends the read token | read | read | read | read |
+//! | this machine at another of its addresses, a member, `http.readers`, or sends the read token | read | read | read | read |
 //! | anyone else | public | public | public | public |
 //!
 //! A request with proxy headers is made on behalf of someone else, so its connection grants no
-//! access. The same applies to TCP from localhost with `http.trust_localhost: false`, or while
+//! access. The same applies to TCP from this machine with `http.trust_localhost: false`, or while
 //! Tailscale runs in userspace mode, which makes remote connections appear to be local.
 //!
 //! An admin token that is configured but empty gives the levels of the last column.
@@ -35,7 +35,7 @@ use super::server::client::Client;
 use super::shared::Shared;
 use crate::config::token::{NO_EXPLANATION, READ_VARIABLE, Token, VARIABLE};
 use crate::state::NodeInfo;
-use guard::is_proxied;
+use guard::{PostPolicy, is_proxied};
 use peer::{Peer, Privilege};
 
 /// The level that a route requires or a caller is granted. Each level includes those before it.
@@ -65,6 +65,9 @@ pub(super) struct Caller {
     /// Whether a member gossips from the caller's address, as through a proxy. This is looked up
     /// only for a caller that could not read otherwise.
     relays_member: bool,
+    /// Whether the connection comes from this machine, at an address other than loopback. This is
+    /// looked up likewise.
+    is_own_machine: bool,
     /// The local user's privilege; `None` until it has been looked up.
     privilege: Option<Privilege>,
 }
@@ -87,6 +90,7 @@ impl Caller {
             shares_localhost: true,
             has_empty_token: false,
             relays_member: false,
+            is_own_machine: false,
             privilege: None,
         }
     }
@@ -117,6 +121,7 @@ impl Caller {
             && caller.granted(info, &shared.status.load()) < Access::Read
         {
             caller.relays_member = shared.peers.has_keyless_member_behind(address.ip());
+            caller.is_own_machine = !caller.shares_localhost && client.addrs.is_from_this_machine();
         }
         caller
     }
@@ -166,8 +171,26 @@ impl Caller {
             Peer::Tcp(address) if self.is_loopback() => readers.includes(address.ip()),
             Peer::Tcp(address) => {
                 let ip = address.ip().to_canonical();
-                readers.includes(ip) || self.relays_member || is_member(ip, info, status)
+                readers.includes(ip)
+                    || self.is_own_machine
+                    || self.relays_member
+                    || is_member(ip, info, status)
             }
+        }
+    }
+
+    /// Returns whether the caller's browser may send admin commands, or why not.
+    pub(super) fn post_policy(&self, info: &NodeInfo, status: &Status) -> PostPolicy {
+        if info.token.is_some() {
+            PostPolicy::WithToken
+        } else if self.granted(info, status) == Access::Admin {
+            PostPolicy::Open
+        } else if self.has_empty_token {
+            PostPolicy::EmptyToken
+        } else if self.is_local() {
+            PostPolicy::Unidentified
+        } else {
+            PostPolicy::Remote
         }
     }
 
@@ -247,7 +270,7 @@ impl Caller {
         };
         let subject = if self.is_proxied { "a request through a proxy" } else { &address };
         let error = format!(
-            "{subject} is not allowed to read this node's API. Connect from a machine of the cluster, add {address} to \
+            "{subject} is not allowed to read this node's API. Connect to localhost on a machine of the cluster, add {address} to \
              `http.readers` (by default `[private]`) in the node's configuration, or send the node's {READ_VARIABLE} as a bearer token"
         );
         unauthorized(ErrorCode::ReadRestricted, error)

@@ -134,7 +134,7 @@ pub(super) enum Action {
 const ROUTES: [(&str, Access, Route); 37] = [
     ("/", Read, expensive(web_page)),
     ("/health", Public, probe(health)),
-    ("/ready", Read, probe(|request| probes::ready(request.context))),
+    ("/ready", Public, probe(ready)),
     ("/leader", Public, probe(leader)),
     ("/status", Read, expensive(status_page)),
     (
@@ -302,6 +302,12 @@ pub(super) fn target_node(uri: &Uri) -> Result<Option<NodeId>, HttpResponse> {
     }
 }
 
+/// Returns whether a command that needs the leader may be passed on to it. The page forbids that with
+/// `?forward=false`, because its user has confirmed the command for one node.
+pub(super) fn may_forward(uri: &Uri) -> bool {
+    query::first(uri.query(), "forward").is_none_or(|value| value != "false")
+}
+
 /// Returns whether `path` matches `route`, in which `NAME` stands for one path segment.
 fn matches_path(route: &str, path: &str) -> bool {
     match route.split_once("NAME") {
@@ -322,10 +328,8 @@ fn method_not_allowed(allowed: &[&str]) -> HttpResponse {
 
 fn web_page(request: &PageRequest<'_>) -> HttpResponse {
     let PageRequest { context, parts, addrs, .. } = *request;
-    page::response(
-        context,
-        guard::post_policy(parts, addrs, context.info, request.caller_has(Admin)),
-    )
+    let access = request.caller.post_policy(context.info, context.view.status);
+    page::response(context, guard::post_obstacle(parts, addrs, context.info).unwrap_or(access))
 }
 
 fn health(request: &PageRequest<'_>) -> HttpResponse {
@@ -333,6 +337,15 @@ fn health(request: &PageRequest<'_>) -> HttpResponse {
         json(&probes::health(request.context))
     } else {
         probes::public_health()
+    }
+}
+
+fn ready(request: &PageRequest<'_>) -> HttpResponse {
+    let response = probes::ready(request.context);
+    if request.caller_has(Read) {
+        response
+    } else {
+        probes::public_ready(response.status.is_success())
     }
 }
 

@@ -12,6 +12,11 @@ use serde_json::json;
 use crate::http::context::{RequestContext, name, seconds};
 use crate::http::response::HttpResponse;
 
+/// The field `withheld`, which tells a caller without read access why a probe has no details.
+const WITHHELD: &str = "only readers get the details, such as the leader's name and address. Add \
+    your address, or that of your proxy, to `http.readers` in the node's configuration, or send the \
+    node's RINGRIFT_READ_TOKEN as a bearer token";
+
 /// Serves `GET /health`, which succeeds whenever the process is responsive.
 pub(super) fn health(context: &RequestContext<'_>) -> HealthResponse {
     let view = &context.view;
@@ -36,20 +41,36 @@ pub(super) fn health(context: &RequestContext<'_>) -> HealthResponse {
 
 /// Serves `GET /health` to a caller without read access.
 pub(super) fn public_health() -> HttpResponse {
-    HttpResponse::json(StatusCode::OK, &json!({ "status": "healthy", "healthy": true }))
+    let body = json!({ "status": "healthy", "healthy": true, "withheld": WITHHELD });
+    HttpResponse::json(StatusCode::OK, &body)
+}
+
+/// Serves `GET /ready` to a caller without read access, revealing only the status code.
+pub(super) fn public_ready(is_ready: bool) -> HttpResponse {
+    if is_ready {
+        return HttpResponse::json(StatusCode::OK, &json!({ "ready": true, "withheld": WITHHELD }));
+    }
+    let body = json!({
+        "ready": false,
+        "error": "no leader is known",
+        "error_code": ErrorCode::NoLeader.as_str(),
+        "withheld": WITHHELD,
+    });
+    HttpResponse::json(StatusCode::SERVICE_UNAVAILABLE, &body)
 }
 
 /// Serves `GET /leader` or `GET /locks/NAME/leader` to a caller without read access, revealing only
 /// the status code.
 pub(super) fn public_leader(is_leader: bool) -> HttpResponse {
     if is_leader {
-        return HttpResponse::json(StatusCode::OK, &json!({}));
+        return HttpResponse::json(StatusCode::OK, &json!({ "withheld": WITHHELD }));
     }
-    HttpResponse::error(
-        StatusCode::SERVICE_UNAVAILABLE,
-        ErrorCode::NotLeader,
-        "this node is not the leader",
-    )
+    let body = json!({
+        "error": "this node is not the leader",
+        "error_code": ErrorCode::NotLeader.as_str(),
+        "withheld": WITHHELD,
+    });
+    HttpResponse::json(StatusCode::SERVICE_UNAVAILABLE, &body)
 }
 
 /// Serves `GET /ready`, which succeeds while a leader is known.

@@ -246,6 +246,9 @@ impl Server {
 
         let (response, forward_to) = self.execute_and_record(action, path, &body, origin).await;
         let Some(node) = forward_to else { return Ok(response) };
+        if !routes::may_forward(&parts.uri) {
+            return Ok(response);
+        }
         let own_refusal = serde_json::from_str(&response.body).ok();
         Ok(self.forward_command(node, path, &body, origin.user, own_refusal).await)
     }

@@ -14,8 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-use support::cluster::{Cluster, Host, PORT, Timing};
-use support::harness::{needs_root, skip_for_lack_of};
+use support::cluster::{Cluster, Host, PORT, Timing, on_loopback};
+use support::harness::{needs, needs_root, skip_for_lack_of};
+use support::http::Client;
 use support::net::Net;
 use support::process::{Process, program};
 use support::{NAMES, WAIT_TIMEOUT, wait_for};
@@ -30,7 +31,7 @@ const PASSWORD: &str = "hunter2";
 
 /// The routes open to unauthenticated clients. All others must refuse them, so a new public route
 /// has to be added here.
-const PROBE_ROUTES: [&str; 3] = ["/health", "/leader", "/locks/NAME/leader"];
+const PROBE_ROUTES: [&str; 4] = ["/health", "/ready", "/leader", "/locks/NAME/leader"];
 
 /// The routes that authenticate the body of a request.
 const BODY_AUTHENTICATED_ROUTES: [&str; 3] = ["/command", "/join", "/join/v2"];
@@ -235,6 +236,7 @@ fn outsider_gets_only_probe_status_codes() {
             if method == "GET" && PROBE_ROUTES.contains(&path) {
                 assert!(status == 200 && !head.contains("x-lea"), "{context}");
                 assert!(!body.contains(|c: char| c.is_ascii_digit()), "{context}");
+                assert!(body.contains(r#""withheld":"#), "{context}");
             } else {
                 assert!(
                     status == 403 || (status == 401 && head.contains("www-authenticate")),
@@ -244,7 +246,9 @@ fn outsider_gets_only_probe_status_codes() {
         }
     }
     let send = |request: &str| node.send(Caller::Tcp(PUBLIC_IP), request, "", "");
-    assert_eq!(send("GET /locks/free/leader").status, 503);
+    let not_held = send("GET /locks/free/leader");
+    assert_eq!(not_held.status, 503);
+    assert!(not_held.json()["withheld"].is_string(), "{}", not_held.body);
     for long_poll in ["GET /leader?wait=60s", "GET /locks/x/leader?wait=60s"] {
         assert_eq!(send(long_poll).status, 401);
     }
@@ -257,6 +261,42 @@ fn outsider_gets_only_probe_status_codes() {
     let rate_limited =
         guesses.find(|response| response.status == 429).expect("expected a rate limit");
     assert!(rate_limited.head.contains("retry-after: "), "{}", rate_limited.head);
+}
+
+#[test]
+fn outsider_learns_that_a_node_is_not_ready() {
+    let mut cluster = on_loopback(3, Timing::LONG);
+    cluster.start(0);
+    let proxy_header = "X-Forwarded-For: 203.0.113.9\r\n";
+    let response =
+        wait_for("a response", || cluster.request_with(0, "GET", "/ready", proxy_header));
+    assert_eq!(response.status, 503);
+    assert!(
+        response.body.contains("NO_LEADER") && !response.body.contains(NAMES[1]),
+        "{}",
+        response.body
+    );
+}
+
+#[test]
+fn machine_reads_at_each_of_its_addresses() {
+    let node = Node::with_defaults();
+    let net = node.0.net(0);
+    // A connection to the secondary IPv4 address originates from the primary one.
+    net.ip("link add lan type veth peer name switch");
+    net.ip("link set lan up");
+    for address in ["192.0.2.1/24", "192.0.2.2/24", "2001:db8::1/64 nodad"] {
+        net.ip(&format!("address add {address} dev lan"));
+    }
+
+    for address in ["192.0.2.1:8770", "192.0.2.2:8770", "[2001:db8::1]:8770"] {
+        let status = |method, path| {
+            let mut client = net.within(|| Client::connect(address.parse().unwrap())).unwrap();
+            client.request(method, path, || false).unwrap().status
+        };
+        assert_eq!(status("GET", "/members"), 200, "{address}");
+        assert_eq!(status("POST", "/election/trigger"), 401, "{address}");
+    }
 }
 
 #[test]
@@ -284,7 +324,7 @@ fn unprivileged_user_can_only_lock_and_trigger() {
         node.assert_reader(caller, "", |path| LOCAL_USER_ROUTES.contains(&path));
         assert_eq!(move_lock(caller), 403);
         assert_eq!(node.send(caller, "POST /election/drain?node=b", "", "").status, 403);
-        assert!(node.send(caller, "GET /", "", "").body.contains(r#"data-posts="never""#));
+        assert!(node.send(caller, "GET /", "", "").body.contains(r#"data-posts="unidentified""#));
     }
     // Admins: root, a process whose group is the admin group, and a user whom the user database
     // lists in that group.
@@ -448,8 +488,8 @@ fn command_arguments_stay_local_by_default() {
 
 #[test]
 fn cli_explains_refused_read_and_sends_read_token() {
-    let node = Node::restricted();
-    // A connection to this local address also originates from it.
+    let node = Node::start("http.trust_localhost: false", "sleep 1000");
+    // A connection to this local address also originates from it, and might have been relayed.
     let url = PUBLIC_IP.to_string();
     for subcommand in ["status", "events", "locks", "jobs"] {
         let mut command = program(node.0.net(0));
@@ -468,6 +508,7 @@ fn cli_explains_refused_read_and_sends_read_token() {
 
 #[test]
 fn joining_node_inherits_restrictions() {
+    needs(&["curl"]);
     let node = Node::restricted();
     let directory = node.0.dir.path();
     let mut command = program(node.0.net(0));
@@ -477,20 +518,23 @@ fn joining_node_inherits_restrictions() {
         .arg(directory.join("keys"));
     command.arg("--data-dir").arg(directory.join("late"));
     let _joining_node = Process::start(command, directory, "late");
-    let status = |host: Ipv4Addr| {
+    let status = || {
         let mut command = program(node.0.net(0));
         command
-            .args(["status", "--json", "--url", &format!("{host}:9770")])
+            .args(["status", "--json", "--url", "127.0.0.1:9770"])
             .output()
             .expect("run the binary")
     };
     let local_status = wait_for("the node to join", || {
-        let local_status: Value =
-            serde_json::from_slice(&status(Ipv4Addr::LOCALHOST).stdout).ok()?;
+        let local_status: Value = serde_json::from_slice(&status().stdout).ok()?;
         (local_status["leader_id"] == NAMES[0]).then_some(local_status)
     });
     assert_eq!(local_status["http"], json!({ "readers": ["private"], "admin_group": "daemon" }));
-    assert!(String::from_utf8_lossy(&status(PUBLIC_IP).stderr).contains("http.readers"));
+
+    let mut outsider = node.0.net(0).command("curl");
+    outsider.args(["-s", "--noproxy", "*", "--interface", &PUBLIC_IP.to_string()]);
+    let refusal = outsider.arg(format!("{NODE_IP}:9770/status")).output().expect("run curl");
+    assert!(String::from_utf8_lossy(&refusal.stdout).contains("READ_RESTRICTED"), "{refusal:?}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
 use support::net::Net;
-use support::{WAIT_TIMEOUT, wait_for};
+use support::{WAIT_TIMEOUT, poll_until, wait_for};
 
 /// Chromium expects its pipes on descriptors 3 and 4. Two names resolve to loopback: a public one,
 /// as in DNS rebinding, and a local one that is not in the configuration.
@@ -139,6 +139,15 @@ impl Browser {
     #[track_caller]
     pub fn wait(&self, expression: &str) {
         wait_for(expression, || (self.evaluate(expression) == true).then_some(()));
+    }
+
+    /// Waits until the element with this ID is visible and contains `part`.
+    #[track_caller]
+    pub fn wait_text(&self, id: &str, part: &str) {
+        let is_visible = format!("document.getElementById({id:?})?.checkVisibility()");
+        let has_text = || self.evaluate(&is_visible) == true && self.text(id).contains(part);
+        let found = poll_until(WAIT_TIMEOUT, || has_text().then_some(()));
+        assert!(found.is_some(), "#{id} does not show {part:?}: {:?}", self.text(id));
     }
 
     /// Returns the console errors and warnings since the previous call.

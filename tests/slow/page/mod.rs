@@ -1,22 +1,29 @@
-//! The status page at `/`, with five real voters and headless Chromium.
+//! The status page at `/`, with real voters and headless Chromium.
 //!
 //! Set `PICTURES=DIRECTORY` to save screenshots in both themes and at several widths.
 
+mod access;
 mod browser;
+mod commands;
 mod labels;
 mod large_cluster;
 mod leader_work;
 mod proxied;
 mod services;
+mod unavailable;
 
 use browser::Browser;
 use std::path::Path;
 use support::cluster::{Cluster, Timing, on_loopback};
 use support::harness::needs;
+use support::node::Node;
 use support::{NAMES, wait_for};
 
 /// The indices of all nodes.
 const ALL: [usize; 5] = [0, 1, 2, 3, 4];
+
+/// The indices of the nodes of a smaller cluster.
+const THREE: [usize; 3] = [0, 1, 2];
 
 /// Finds text with a contrast ratio below 4.5 (WCAG 2.2, AA).
 const LOW_CONTRAST: &str = r#"(() => {
@@ -82,6 +89,41 @@ fn open(cluster: &Cluster, browser: &Browser, node: usize) {
     browser.wait("document.getElementById('state')?.innerText === 'Live'");
     let duplicate_ids = "[...document.querySelectorAll('[id]')].map(node => node.id).filter((id, index, all) => all.indexOf(id) !== index).join()";
     assert_eq!(browser.evaluate(duplicate_ids), "", "duplicate element IDs");
+}
+
+/// Starts three voters with leader work unless `work` is empty, and a browser. Returns the leader too.
+fn start_three(mut cluster: Cluster, work: &[&str]) -> (Cluster, Browser, usize) {
+    needs(&["chromium-headless-shell", "curl"]);
+    for node in THREE {
+        let options = Node::named(NAMES[node]).exec(work);
+        cluster.start_with(node, cluster.command_of(node, options));
+    }
+    let (leader, _) = cluster.wait_agreed(&THREE);
+    cluster.wait_settled();
+    let browser = Browser::start(cluster.net(0), cluster.dir.path());
+    (cluster, browser, leader)
+}
+
+fn enter_token(browser: &Browser, text: &str) {
+    browser.evaluate(&format!(
+        "(() => {{ const field = document.getElementById('token'); field.value = '{text}'; \
+         field.dispatchEvent(new Event('input')); }})()"
+    ));
+}
+
+/// Clicks a command's button once it is enabled, which opens the confirmation.
+fn request_command(browser: &Browser, verb: &str) {
+    let button = format!("document.querySelector('[data-verb={verb}]:enabled')");
+    browser.wait(&format!("({button}?.click(), document.getElementById('ask').open)"));
+}
+
+fn confirm_command(browser: &Browser) {
+    browser.evaluate("document.getElementById('ask-yes').click()");
+}
+
+fn run_command(browser: &Browser, verb: &str) {
+    request_command(browser, verb);
+    confirm_command(browser);
 }
 
 /// Returns an expression that is true if the page shows `node` as the leader.
@@ -179,7 +221,7 @@ fn page_tracks_leader_and_reports_lost_connection() {
     browser.wait(
         "document.getElementById('state').innerText.startsWith('Connection lost. Last updated ')",
     );
-    browser.wait("/^Its last response was at \\d\\d:\\d\\d:\\d\\d, \\d+ s ago\\.$/.test(document.getElementById('lost-when').innerText)");
+    browser.wait("/^The last update was at \\d\\d:\\d\\d:\\d\\d, \\d+ s ago\\.$/.test(document.getElementById('lost-when').innerText)");
     // The stale lease is no longer displayed.
     assert!(browser.text("leader").ends_with(" was the leader at the last update"));
     assert_eq!(browser.text("lease"), "unknown");
@@ -219,7 +261,7 @@ fn commands_need_confirmation_and_permission() {
         browser.evaluate(&request_transfer);
         browser.evaluate("document.getElementById('ask-yes').click()");
         browser.wait(
-            "/is the leader in term|Rejected|No response/.test(document.getElementById('said').innerText)",
+            "/is the leader in term|Rejected|Not confirmed|No response/.test(document.getElementById('said').innerText)",
         );
         let result = browser.text("said");
         attempts += 1;
@@ -231,7 +273,7 @@ fn commands_need_confirmation_and_permission() {
     // and the page reports that.
     let winner = ALL
         .into_iter()
-        .find(|&node| result.starts_with(&format!("{} is the leader in term", NAMES[node])));
+        .find(|&node| result.contains(&format!(". {} is the leader in term", NAMES[node])));
     let winner = winner.unwrap_or_else(|| panic!("{result}"));
     assert_ne!(winner, leader, "{result}");
     assert!(winner == target || result.contains("did not win the election in time"), "{result}");
@@ -250,7 +292,7 @@ fn commands_need_confirmation_and_permission() {
     browser.open("http://nickname:8770/");
     browser.wait("document.getElementById('state')?.innerText === 'Live'");
     browser.wait(
-        "document.getElementById('commands-about').innerText.includes('accepts no commands from here')",
+        "document.getElementById('commands-about').innerText.includes('does not know as its own')",
     );
     assert_eq!(browser.evaluate("document.querySelectorAll('#buttons button').length"), 0);
     // Access it through a public name, as in DNS rebinding.
@@ -273,17 +315,20 @@ fn admin_token_is_requested_and_never_stored() {
     browser.wait("document.querySelectorAll('#buttons button:disabled').length === 3");
     assert_readable(&browser, "token");
     let step_down_with_token = |text: &str| {
-        browser.evaluate(&format!(
-            "(() => {{ const field = document.getElementById('token'); field.value = '{text}'; \
-             field.dispatchEvent(new Event('input')); }})()"
-        ));
-        browser.evaluate("document.querySelector('[data-verb=step_down]').click()");
-        browser.evaluate("document.getElementById('ask-yes').click()");
+        enter_token(&browser, text);
+        run_command(&browser, "step_down");
     };
     step_down_with_token("another");
-    browser.wait("document.getElementById('said').innerText === 'Rejected: unauthorized'");
+    browser.wait_text("said", "rejected this admin token");
+    step_down_with_token(&format!("\u{201c}{TOKEN}\u{201d}"));
+    browser.wait_text("said", "Nothing was sent");
     assert_eq!(cluster.wait_agreed(&ALL).0, leader);
-    step_down_with_token(TOKEN);
+
+    // The field keeps the focus while the buttons beside it change.
+    step_down_with_token(&format!(" {TOKEN} "));
+    browser.evaluate("document.getElementById('token').focus()");
+    browser.wait("document.querySelectorAll('#buttons button').length === 1");
+    assert_eq!(browser.evaluate("document.activeElement.id"), "token");
     browser.wait(&format!("!({})", shows_leader(leader)));
     assert_ne!(cluster.wait_agreed(&ALL).0, leader);
     let browser_storage =

@@ -3,9 +3,10 @@
 use std::fs;
 use std::net::TcpStream;
 
+use super::access::assert_no_buttons;
 use super::browser::Browser;
-use super::start_cluster;
-use support::cluster::Cluster;
+use super::{start_cluster, start_three};
+use support::cluster::{Cluster, Timing, on_loopback};
 use support::harness::needs;
 use support::process::Process;
 use support::wait_for;
@@ -98,4 +99,19 @@ fn page_uses_the_root_unless_its_own_path_leads_to_a_node() {
     open_path(&browser, "/other/", "Live");
     assert_status_link(&browser, "/other/status");
     open_path(&browser, "/down/", "No response yet");
+}
+
+#[test]
+fn local_proxy_gets_no_buttons() {
+    needs(&["nginx"]);
+    let cluster = on_loopback(3, Timing::LONG);
+    cluster.config.append("http.readers: [private, 127.0.0.1]\n");
+    let (cluster, browser, _) = start_three(cluster, &[]);
+    let node = cluster.http(0);
+    let locations =
+        format!("location / {{ proxy_pass http://{node}/; proxy_set_header Via nginx; }}");
+    let _proxy = start_proxy(&cluster, &locations);
+
+    open_path(&browser, "/", "Live");
+    assert_no_buttons(&browser, "through a proxy", &["own address"]);
 }

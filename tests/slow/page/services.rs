@@ -10,8 +10,9 @@ fn services_are_listed_and_reasons_stay_text() {
     let markup = "<img src=x onerror=alert(1)> status 503";
     let addresses = ["10.0.0.100", "2001:db8:aaaa:bbbb:cccc:dddd:eeee:100"];
     let _web = [0, 1].map(|node| Candidate::start(&cluster, node, "web", &addresses, PASSING));
+    let reason = format!("`{markup}`");
     let _api = [0, 1]
-        .map(|node| Candidate::start(&cluster, node, "api", &["10.0.0.101"], failing(markup)));
+        .map(|node| Candidate::start(&cluster, node, "api", &["10.0.0.101"], failing(&reason)));
     open(&cluster, &browser, 4);
     browser
         .wait("document.querySelector('#problems .critical')?.innerText.includes('service api')");

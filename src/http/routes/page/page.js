@@ -22,7 +22,6 @@
   let refreshPending = false;
   let timer = 0;
   let source = null;
-  let token = "";
   let showAllObservers = false;
 
   // The prefix of the node's routes, or null until it is known.
@@ -183,8 +182,10 @@
 
   async function get(path) {
     const response = await request(apiPrefix + path);
-    if (!response.ok) throw new Error(`${path} returned ${response.status}`);
-    return response.json();
+    if (response.ok) return response.json();
+
+    const refusal = await response.json().catch(() => null);
+    throw new Error(`${path} returned ${response.status}`, { cause: refusal });
   }
 
   async function refresh() {
@@ -207,11 +208,12 @@
       data = { status, election, members, health };
       markConnected();
       render();
+      expireReply(begun);
       fetchJobs(status);
       // A large cluster on a slow link is polled less often, but a live page must stay recent.
       pause = Math.max(POLL_INTERVAL, Math.min(10 * (performance.now() - begun), 15000));
     } catch (error) {
-      markDisconnected();
+      markDisconnected(error.cause);
     }
 
     busy = false;
@@ -231,18 +233,18 @@
     tick();
   }
 
-  function markDisconnected() {
+  // `refusal` is the body of the node's error response, if there was one.
+  function markDisconnected(refusal) {
+    explainDisconnection(refusal);
     if (!lost) {
       lost = true;
       root.classList.add("lost");
       root.classList.remove("live");
-      setText(
-        $("state"),
-        updatedAt ? `Connection lost. Last updated ${clock(updatedAt)}` : "No response yet"
-      );
       $("lost").hidden = !data;
 
       document.title = `(disconnected) ${root.dataset.node}`;
+      pendingCommand?.abort();
+      if (reply) clearReply();
       renderActions();
       if (data) {
         showStale();
@@ -250,6 +252,22 @@
       }
     }
     tick();
+  }
+
+  function explainDisconnection(refusal) {
+    const isRefused = ["READ_RESTRICTED", "FORBIDDEN"].includes(refusal?.error_code);
+    if (updatedAt) {
+      const cause = isRefused ? "Access denied" : "Connection lost";
+      setText($("state"), `${cause}. Last updated ${clock(updatedAt)}`);
+    } else {
+      setText($("state"), isRefused ? "Access denied" : "No response yet");
+    }
+
+    setText(
+      $("lost-why"),
+      isRefused ? "This node no longer lets this browser read." : "This node is not responding."
+    );
+    patch($("lost-remedy"), isRefused ? codeIn(`It says: ${refusal.error}.`) : []);
   }
 
   function suggestOtherNodes() {
@@ -313,7 +331,7 @@
     if (updatedAt && lost) {
       const ago = roughDuration(Math.floor(sinceUpdate()));
       setText($("heard"), `${ago} ago`);
-      setText($("lost-when"), `Its last response was at ${clock(updatedAt)}, ${ago} ago.`);
+      setText($("lost-when"), `The last update was at ${clock(updatedAt)}, ${ago} ago.`);
     } else if (updatedAt) {
       setText($("heard"), `updated ${clock(updatedAt)}`);
     }
@@ -328,8 +346,7 @@
     renderLeader(status, election);
     renderProblems(status);
     renderVoters(status, election);
-    renderServices(status);
-    renderLocks(status);
+    renderLockTable(status);
     renderElections(status, election);
     renderMatrix(status, election);
     renderObservers(status);
@@ -478,13 +495,9 @@
   function renderWork({ summary, verdicts }) {
     const work = summary?.work;
     const word = verdicts.work;
-    const stop = word === "stopping" ? null : verdicts.work_stop;
-    $("work").hidden = !word && !stop;
-    if (stop) {
-      const text = `An operator stopped the leader's work ${duration(stop.seconds)} ago.`;
-      return patch($("work"), [textNode(text)]);
-    }
-    if (!word) return;
+    // A completed stop is among the problems.
+    $("work").hidden = !word || (Boolean(verdicts.work_stop) && word !== "stopping");
+    if ($("work").hidden) return;
 
     let text = ` is ${word} on ${summary.leader_id}`;
     if (word === "running") {
@@ -681,8 +694,37 @@
 
   const HEALTH_STATES = { passing: "alive", failing: "dead", unable: "dead", down: "dead" };
 
-  function renderServices(status) {
-    const all = status.summary?.table?.services;
+  // Returns why this node cannot tell the state of locks, jobs and services, or null if it can.
+  function whyUnavailable(status) {
+    if (!status.leader_id) {
+      return status.voter_quorum_ok ? "there is no leader" : "this node cannot reach a quorum";
+    }
+    if (status.leader_lost) return "the leader is not responding";
+    return status.summary ? null : "this node has no recent report from the leader";
+  }
+
+  function renderLockTable(status) {
+    const why = whyUnavailable(status);
+    if (why) {
+      jobs = [];
+      jobsDueAt = 0;
+    }
+
+    const summary = why ? null : status.summary;
+    renderServices(summary);
+    renderLocks(summary);
+    renderJobs(jobs || []);
+
+    $("unavailable").hidden = !why && jobs !== null;
+    setText($("h-unavailable"), why ? "Jobs, locks and services" : "Jobs");
+    setText(
+      $("unavailable-why"),
+      `Unavailable, because ${why || "this node cannot fetch them from the leader"}.`
+    );
+  }
+
+  function renderServices(summary) {
+    const all = summary?.table?.services;
     const found = all?.listed || [];
     $("services-section").hidden = !found.length;
     patch(
@@ -695,7 +737,7 @@
     patch($("ttl-note"), codeIn(all?.ttl_note || ""));
   }
 
-  const note = text => (text ? el("small", {}, text) : null);
+  const note = text => (text ? el("small", {}, ...codeIn(text)) : null);
 
   function serviceRow(service, all) {
     const addresses = service.addresses.map(address => el("div", {}, address));
@@ -753,10 +795,10 @@
     patch(node, [textNode(`and ${rest} more: `), routeLink("/locks")]);
   }
 
-  function renderLocks(status) {
-    const table = status.summary?.table;
+  function renderLocks(summary) {
+    const table = summary?.table;
     const found = table?.locks || [];
-    const age = status.summary?.age_seconds;
+    const age = summary?.age_seconds;
     $("locks-section").hidden = !found.length;
     patch(
       $("locks"),
@@ -787,18 +829,23 @@
   const MAX_JOB_ROWS = 50;
   const JOBS_INTERVAL = 3000;
   let jobsDueAt = 0;
+  let isFetchingJobs = false;
+
+  // The jobs that have run, or null if the last request for them has failed.
+  let jobs = [];
 
   async function fetchJobs(status) {
-    if (!status.leader_id || status.leader_lost || performance.now() < jobsDueAt) return;
+    if (whyUnavailable(status) || isFetchingJobs || performance.now() < jobsDueAt) return;
 
-    jobsDueAt = Infinity;
+    isFetchingJobs = true;
     const start = performance.now();
-    const found = await get("/jobs").then(
-      response => response.jobs,
+    jobs = await get("/jobs").then(
+      response => response.jobs.filter(job => job.runs.length),
       () => null
     );
+    isFetchingJobs = false;
     jobsDueAt = performance.now() + Math.max(JOBS_INTERVAL, 20 * (performance.now() - start));
-    if (found) renderJobs(found.filter(job => job.runs.length));
+    renderLockTable(data.status);
   }
 
   const hasFailed = run =>
@@ -1133,117 +1180,162 @@
   // Admin commands, shown only if the node would accept them. Each requires confirmation.
   const mode = root.dataset.posts;
 
+  // `id` is the node that the user has confirmed the command for, and `to` a transfer's target.
   const ACTIONS = {
     step_down: {
       path: "/election/step_down",
       name: "Step down",
-      ask: () => [
-        `Make ${data.status.node_id} step down?`,
+      ask: id => [
+        `Make ${id} step down?`,
         "It transfers leadership to the highest-ranked voter that is ready, and temporarily " +
           "ranks last. If no voter is ready, nothing changes."
-      ]
+      ],
+      done: (id, body) => `${id} has stepped down. ${describeLeader(body)}`
     },
     transfer: {
       path: "/election/transfer",
       name: "Transfer",
-      ask: to => [
+      ask: (id, to) => [
         `Transfer leadership to ${to}?`,
-        `${data.status.node_id} remains the leader until ${to} confirms that it is ready. ` +
+        `${id} remains the leader until ${to} confirms that it is ready. ` +
           "Otherwise nothing changes."
       ],
-      body: to => ({ to })
+      body: to => ({ to }),
+      done: (id, body) => `${id} has handed over. ${describeLeader(body)}`
     },
     drain: {
       path: "/election/drain",
       name: "Drain",
-      ask: () => [
-        `Drain ${data.status.node_id}?`,
+      ask: id => [
+        `Drain ${id}?`,
         "It will not lead until it is resumed, even after a restart. If it is the leader, it " +
           "transfers leadership first."
-      ]
+      ],
+      done: id => `${id} has been drained.`,
+      leavesDrained: true
     },
     resume: {
       path: "/election/resume",
       name: "Resume",
-      ask: () => [
-        `Resume ${data.status.node_id}?`,
+      ask: id => [
+        `Resume ${id}?`,
         "It becomes eligible to lead again. Leadership does not move immediately."
-      ]
+      ],
+      done: id => `${id} has been resumed.`,
+      leavesDrained: false
     }
   };
 
-  const NO_COMMANDS =
-    "This node accepts no commands from here: run `sudo ringrift-p2p step-down`, `transfer`, " +
-    "`drain` or `resume` on its own machine.";
+  const describeLeader = body =>
+    body.leader_id
+      ? `${body.leader_id} is the leader in term ${body.term}.`
+      : "No successor is known yet.";
+
+  const USE_TERMINAL =
+    "Without changing anything, run `sudo ringrift-p2p step-down`, `transfer`, `drain` or " +
+    "`resume` on the node's machine.";
+  const USE_TOKEN =
+    "For buttons in any browser, set `RINGRIFT_CLUSTER_AUTH_TOKEN` on the voters and " +
+    "standbys, and restart them. Their local programs then need that token for locks and jobs, " +
+    "unless `http.admin_group` names a group of theirs. The browser sends it unencrypted.";
+  const USE_ADMIN_GROUP =
+    "For buttons at `localhost` on the node's machine, set `http.admin_group: all`, and restart " +
+    "the node. Every process on that machine can then control the cluster.";
+
+  // For each mode without buttons: the reason, followed by the remedies.
+  const NO_BUTTONS = {
+    unidentified: [
+      "the node cannot tell which user runs this browser, and commands need root, the node's own " +
+        "user or a member of `http.admin_group`",
+      USE_TOKEN,
+      USE_ADMIN_GROUP
+    ],
+    remote: [
+      "the node has no admin token, so it accepts commands only from its own machine, and it " +
+        "does not count this connection as local",
+      USE_TOKEN,
+      `${USE_ADMIN_GROUP} This has no effect with \`http.trust_localhost: false\`, or with ` +
+        "Tailscale in userspace mode."
+    ],
+    empty_token: ["the node's admin token is empty", USE_TOKEN],
+    foreign_name: [
+      "this page was opened under a name that the node does not know as its own, as a forged " +
+        "request would be",
+      "Open it by the node's IP address or configured name."
+    ],
+    local_proxy: [
+      "the node accepts no commands through a proxy on its own machine",
+      "Open the page at the node's own address and port."
+    ]
+  };
 
   let drawn = "";
+
+  // Aborts the command that awaits its response, if there is one.
+  let pendingCommand = null;
+
+  // The state that the displayed reply describes, or null if it describes none.
+  let reply = null;
 
   function renderActions() {
     if (!data) return;
     const { status, election } = data;
     const voter = status.self.is_voter;
-    const targets = mode === "never" ? [] : eligibleVoters().sort();
+    const targets = transferTargets(status);
     const now = JSON.stringify([
-      mode,
+      status.node_id,
       voter,
       status.is_leader,
       election.drained,
       status.leader_id,
-      lost,
       targets
     ]);
-    if (now === drawn) return;
-    drawn = now;
-
-    const about = $("commands-about");
-    const box = $("buttons");
-    box.hidden = mode === "never" || !voter;
-    if (box.hidden) {
-      about.replaceChildren(
-        voter
-          ? el("span", {}, ...codeIn(NO_COMMANDS))
-          : "Observers have no actions. Open a voter's page instead."
-      );
-      box.replaceChildren();
-      return;
+    if (now !== drawn) {
+      drawn = now;
+      drawActions(status, election.drained, targets);
     }
-
-    const parts = [];
-    if (mode === "token") parts.push(tokenField());
-    if (status.is_leader) parts.push(actionButton("step_down"), transferControl(status));
-    parts.push(actionButton(election.drained ? "resume" : "drain"));
-
-    about.replaceChildren(
-      mode === "token"
-        ? "Commands require the admin token. It is sent with each command and never stored."
-        : "Commands are allowed because this browser runs on the node's machine.",
-      leaderHint(status)
-    );
-    box.replaceChildren(...parts);
     updateButtons();
   }
 
-  function eligibleVoters() {
-    return data.election.priority
-      .filter(entry => !entry.ineligible && data.status.voters[entry.node_id].alive)
-      .map(entry => entry.node_id);
+  function drawActions(status, isDrained, targets) {
+    const about = $("commands-about");
+    const hasButtons = status.self.is_voter && !NO_BUTTONS[mode];
+    $("token-line").hidden = !hasButtons || mode !== "token";
+    $("remedies").replaceChildren();
+
+    const parts = [];
+    if (hasButtons) {
+      if (status.is_leader) parts.push(actionButton("step_down"), transferControl(targets));
+      parts.push(actionButton(isDrained ? "resume" : "drain"));
+      about.replaceChildren(
+        mode === "token"
+          ? "Commands require the admin token. It is sent with each command and never stored."
+          : "Commands are allowed because this browser runs on the node's machine.",
+        leaderHint(status)
+      );
+    } else if (status.self.is_voter) {
+      const [reason, ...remedies] = NO_BUTTONS[mode];
+      about.replaceChildren(...codeIn(`There are no buttons, because ${reason}.`));
+      for (const remedy of [USE_TERMINAL, ...remedies]) {
+        $("remedies").append(el("li", {}, ...codeIn(remedy)));
+      }
+    } else {
+      about.replaceChildren("Observers have no actions. Open a voter's page instead.");
+    }
+    $("buttons").replaceChildren(...parts);
   }
 
-  function tokenField() {
-    const field = el("input", {
-      type: "password",
-      autocomplete: "off",
-      id: "token",
-      size: "24",
-      spellcheck: "false"
-    });
-    field.value = token;
-    field.addEventListener("input", () => {
-      token = field.value;
-      updateButtons();
-    });
-    return el("label", {}, "Admin token", field);
+  function transferTargets(status) {
+    return data.election.priority
+      .filter(entry => !entry.ineligible && status.voters[entry.node_id].alive)
+      .map(entry => entry.node_id)
+      .filter(id => id !== status.node_id)
+      .sort();
   }
+
+  const enteredToken = () => $("token").value.trim();
+
+  $("token").addEventListener("input", updateButtons);
 
   function actionButton(verb, choice) {
     const node = el("button", { type: "button", "data-verb": verb }, `${ACTIONS[verb].name}\u2026`);
@@ -1251,11 +1343,11 @@
     return node;
   }
 
-  function transferControl(status) {
+  function transferControl(targets) {
+    if (!targets.length) return span("soft small", "No other voter can take over.");
+
     const before = $("transfer-to")?.value;
-    const options = eligibleVoters()
-      .filter(id => id !== status.node_id)
-      .map(id => el("option", { value: id, selected: id === before }, id));
+    const options = targets.map(id => el("option", { value: id, selected: id === before }, id));
     const choice = el("select", { id: "transfer-to" }, ...options);
     return el("label", {}, span("sr", "Transfer to"), choice, actionButton("transfer", choice));
   }
@@ -1270,13 +1362,14 @@
   }
 
   function updateButtons() {
-    const off = lost || (mode === "token" && !token);
+    const off = lost || pendingCommand !== null || (mode === "token" && !enteredToken());
     for (const button of $("buttons").querySelectorAll("button")) button.disabled = off;
   }
 
-  function confirmAction(verb, argument) {
+  function confirmAction(verb, to) {
     const action = ACTIONS[verb];
-    const [title, text] = action.ask(argument);
+    const id = data.status.node_id;
+    const [title, text] = action.ask(id, to);
     const box = $("ask");
     setText($("ask-title"), title);
     setText($("ask-text"), text);
@@ -1285,44 +1378,104 @@
     $("ask-no").onclick = () => box.close();
     $("ask-yes").onclick = () => {
       box.close();
-      send(action, argument);
+      runCommand(action, id, to);
     };
     box.showModal();
   }
 
-  async function send(action, argument) {
-    const result = $("said");
-    result.className = "";
-    setText(result, "Waiting for the response\u2026");
+  async function runCommand(action, id, to) {
+    if (mode === "token" && !/^[!-~]+$/.test(enteredToken())) {
+      showReply(
+        "bad",
+        "Nothing was sent, because the token contains a space or a character outside ASCII, " +
+          "such as a curly quote."
+      );
+      return;
+    }
+
+    const wait = data.status.is_leader ? " The leader's work may take a while to stop." : "";
+    showReply("pending", `Waiting for ${id}\u2026${wait}`);
+    pendingCommand = new AbortController();
+    updateButtons();
 
     try {
-      const headers = { "content-type": "application/json" };
-      if (mode === "token") headers.authorization = `Bearer ${token}`;
-      const response = await fetch(apiPrefix + action.path, {
-        method: "POST",
-        headers,
-        body: action.body ? JSON.stringify(action.body(argument)) : "",
-        signal: AbortSignal.timeout(15000)
-      });
+      const response = await post(action, id, to);
       const body = await response.json();
-
-      result.className = response.ok ? "" : "bad";
-      setText(result, response.ok ? describeReply(body) : `Rejected: ${body.error}`);
+      if (response.ok) {
+        showSuccess(action, id, body);
+      } else {
+        showRefusal(response.status, body);
+      }
     } catch (error) {
-      result.className = "bad";
-      setText(
-        result,
-        "No response. The command may still have taken effect; check the status above."
-      );
+      showReply("bad", `No response. ${MAY_HAVE_WORKED}`);
     }
+
+    pendingCommand = null;
+    updateButtons();
     refresh();
   }
 
-  function describeReply(body) {
-    const text = body.leader_id
-      ? `${body.leader_id} is the leader in term ${body.term}.`
-      : `No leader is known yet after term ${body.term}.`;
-    return body.note ? `${text} ${body.note}.` : text;
+  // There is no timeout, because only the node knows how long its work may take to stop. The request
+  // is aborted if the node stops responding to polls.
+  function post(action, id, to) {
+    const headers = { "content-type": "application/json" };
+    if (mode === "token") headers.authorization = `Bearer ${enteredToken()}`;
+
+    // Leadership may have moved since the question, and with it a virtual IP that serves this page.
+    const query = new URLSearchParams({ node: id, forward: false });
+    return fetch(`${apiPrefix}${action.path}?${query}`, {
+      method: "POST",
+      headers,
+      body: action.body ? JSON.stringify(action.body(to)) : "",
+      signal: pendingCommand.signal
+    });
+  }
+
+  const MAY_HAVE_WORKED = "The command may still have taken effect; check the status above.";
+
+  function showSuccess(action, id, body) {
+    const note = body.note ? ` Note: ${body.note}.` : "";
+    const described = { leader: body.leader_id, drained: action.leavesDrained };
+    showReply("", action.done(id, body) + note, described);
+  }
+
+  function showRefusal(status, body) {
+    if (status === 401 && mode === "token") {
+      showReply(
+        "bad",
+        "The node rejected this admin token, so nothing has changed. Enter the value of its " +
+          "`RINGRIFT_CLUSTER_AUTH_TOKEN`."
+      );
+    } else if (status === 401 || status === 403) {
+      showReply("bad", "The node no longer accepts commands from this page. Reload it to see why.");
+    } else if (body.started || body.error_code === "TIMEOUT") {
+      showReply("bad", `Not confirmed: ${body.error}. ${MAY_HAVE_WORKED}`);
+    } else {
+      const leader = body.leader_id === undefined ? data.status.leader_id : body.leader_id;
+      showReply("bad", `Rejected: ${body.error}.`, { leader });
+    }
+  }
+
+  // `described` is the leader and the drain for which the text holds.
+  function showReply(kind, text, described) {
+    $("said").className = kind;
+    $("said").replaceChildren(...codeIn(text));
+    reply = described ? { ...described, shownAt: performance.now() } : null;
+  }
+
+  function clearReply() {
+    $("said").replaceChildren();
+    reply = null;
+  }
+
+  // The status may lag behind a reply, so only a poll that began this much later can contradict it.
+  const REPLY_LAG = 1000;
+
+  function expireReply(polledAt) {
+    if (!reply || polledAt < reply.shownAt + REPLY_LAG) return;
+
+    const hasOtherDrain = reply.drained !== undefined && reply.drained !== data.election.drained;
+    if (hasOtherDrain || reply.leader !== data.status.leader_id) clearReply();
   }
 
   function logEvent(event) {
