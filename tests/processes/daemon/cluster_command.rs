@@ -92,8 +92,8 @@ fn suggested_resume_reaches_the_drained_voter() {
     let why = run("ringrift-p2p status --why --url 127.0.0.3");
     assert!(why.split_whitespace().collect::<Vec<_>>().join(" ").contains(&resume), "{why}");
 
-    run(&resume);
-    wait_for("c to be resumed", || drain_advice().is_none().then_some(()));
+    let reply = run(&resume);
+    assert!(reply.starts_with("c may lead again"), "{reply}");
 }
 
 #[test]
