@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn every_command_has_a_name() {
-        let internal = ["/command", "/join", "/join/v2"];
+        let internal = ["/command", "/join/v2"];
         for (_, path) in
             routes().filter(|(method, path)| *method == "POST" && !internal.contains(path))
         {

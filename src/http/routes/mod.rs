@@ -126,12 +126,10 @@ pub(super) enum Action {
     Forwarded,
     /// A request to join the cluster.
     Join,
-    /// A request to join in the format of 1.3.6, which is refused with an explanation.
-    OutdatedJoin,
 }
 
 /// The path, required access level and handler of every route.
-const ROUTES: [(&str, Access, Route); 37] = [
+const ROUTES: [(&str, Access, Route); 36] = [
     ("/", Read, expensive(web_page)),
     ("/health", Public, probe(health)),
     ("/ready", Public, probe(ready)),
@@ -183,7 +181,6 @@ const ROUTES: [(&str, Access, Route); 37] = [
     ("/jobs/NAME", Read, Route::Jobs),
     (COMMAND_PATH, Public, Route::Post(Action::Forwarded)),
     (invitation::PATH, Public, Route::Post(Action::Join)),
-    ("/join", Public, Route::Post(Action::OutdatedJoin)),
 ];
 
 const fn probe(respond: fn(&PageRequest<'_>) -> HttpResponse) -> Route {
@@ -240,7 +237,7 @@ pub(super) fn resolve(
 
     match route {
         // These requests carry their credentials in the body.
-        Route::Post(Action::Forwarded | Action::Join | Action::OutdatedJoin) => {}
+        Route::Post(Action::Forwarded | Action::Join) => {}
         Route::Post(_) => guard::admit_post(parts, addrs, info)?,
         Route::Get(_)
         | Route::Events

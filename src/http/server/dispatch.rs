@@ -227,7 +227,6 @@ impl Server {
             Action::Lock => return self.lock(parts, &body, client).await,
             Action::Forwarded => return self.keyless_command(&body).await,
             Action::Join => return self.admit(&body, client.addrs.peer.ip()).await,
-            Action::OutdatedJoin => return Err(self.refuse_outdated_join(client.addrs.peer.ip())),
             Action::Trigger
             | Action::Command(_)
             | Action::Work(_)
@@ -284,7 +283,7 @@ impl Server {
             Action::ForgetJob => return Ok((self.forget_job(body).await?, None)),
             // Lock clients always talk to their own node, and a forwarded command is never
             // forwarded again.
-            Action::Lock | Action::Forwarded | Action::Join | Action::OutdatedJoin => {
+            Action::Lock | Action::Forwarded | Action::Join => {
                 return Err(HttpResponse::bad_request("this request cannot be forwarded"));
             }
         };

@@ -34,7 +34,7 @@ const PASSWORD: &str = "hunter2";
 const PROBE_ROUTES: [&str; 4] = ["/health", "/ready", "/leader", "/locks/NAME/leader"];
 
 /// The routes that authenticate the body of a request.
-const BODY_AUTHENTICATED_ROUTES: [&str; 3] = ["/command", "/join", "/join/v2"];
+const BODY_AUTHENTICATED_ROUTES: [&str; 2] = ["/command", "/join/v2"];
 
 /// The routes to which any local user may POST.
 const LOCAL_USER_ROUTES: [&str; 3] = ["/election/trigger", "/election/start", "/locks/NAME"];

@@ -161,7 +161,7 @@ http: {{admin_group: all}}
 }
 
 /// Routes whose sample would only repeat another route's, or show nothing that a client can use.
-const WITHOUT_SAMPLE: [&str; 14] = [
+const WITHOUT_SAMPLE: [&str; 13] = [
     "/",
     "/command",
     "/election/clear_failures",
@@ -170,7 +170,6 @@ const WITHOUT_SAMPLE: [&str; 14] = [
     "/election/start",
     "/election/step_down",
     "/jobs/NAME",
-    "/join",
     "/join/v2",
     "/metrics/prometheus",
     "/work/restart",

@@ -25,7 +25,6 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
-use tracing::warn;
 
 use crate::config::{self, LoadedConfig, MAX_FILE_BYTES, recorded_port, text};
 use crate::http::response::HttpResponse;
@@ -112,23 +111,6 @@ impl Server {
             ));
         }
         Ok(HttpResponse::text(StatusCode::OK, "application/json", response))
-    }
-
-    /// Serves `POST /join`, to which 1.3.6 sends its join requests.
-    ///
-    /// 1.3.6 prints the message of any error response except a 404, for which it would advise
-    /// upgrading this node instead.
-    pub(in crate::http) fn refuse_outdated_join(&self, source: IpAddr) -> HttpResponse {
-        let this_minute = unix_minute((self.shared.wall_clock)());
-        if !self.join_limiter.is_blocked(this_minute, source) {
-            self.join_limiter.record_failure(this_minute, source);
-            let source = source.to_canonical();
-            warn!(%source, "refused a join request from an earlier release; upgrade the joining machine");
-        }
-
-        let message = "the inviting node runs a newer release, which this one cannot join: upgrade \
-                       ringrift-p2p on this machine, and repeat this command";
-        HttpResponse::error(StatusCode::UPGRADE_REQUIRED, ErrorCode::OtherRelease, message)
     }
 
     /// Rejects a source that has sent too many invalid tokens (invariant 3).

@@ -33,7 +33,7 @@ use ringrift_p2p::internals::peer::invitation::{Invitation, Secret, parse_keys, 
 use std::fs;
 use std::time::{Instant, SystemTime};
 
-use self::machine::{Machine, stop};
+use self::machine::Machine;
 use support::bridge::bridged_hosts;
 use support::harness::{needs, needs_root};
 use support::releases::previous_binary;
@@ -59,13 +59,8 @@ fn printed_join_command(output: &str) -> &str {
 #[track_caller]
 fn join_command(output: &str) -> String {
     let line = printed_join_command(output);
-    match line.split_once(" | ") {
-        Some((_, command)) => {
-            command.replacen("--join -", &format!("--join {}", join_token(line)), 1)
-        }
-        // The previous release prints this form.
-        None => line.to_owned(),
-    }
+    let (_, command) = line.split_once(" | ").expect(line);
+    command.replacen("--join -", &format!("--join {}", join_token(line)), 1)
 }
 
 fn require_tools() {
@@ -184,42 +179,23 @@ fn failed_join_reports_cause_and_changes_nothing() {
 }
 
 #[test]
-fn previous_release_is_told_to_upgrade_before_it_joins() {
+fn machines_of_both_releases_can_join_each_other() {
     require_tools();
-    let (_hub, nets) = bridged_hosts(2);
-    let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
-    fs::copy(previous_binary(), b.shared_path("old")).unwrap();
-    let node_a = a.set_up("--new-cluster");
-    let join_option = a.join_option();
-
-    b.assert_refused(&format!("./old setup {join_option}"), "upgrade ringrift-p2p on this machine");
-    wait_for("the warning", || node_a.log().contains("upgrade the joining machine").then_some(()));
-    assert!(!a.run_ok("ringrift-p2p members").contains("10.99.0.2"));
-
-    let _node_b = b.set_up(&join_option);
-}
-
-#[test]
-fn join_through_the_previous_release_asks_to_upgrade_that_node() {
-    require_tools();
-    let (_hub, nets) = bridged_hosts(2);
-    let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
-    fs::copy(previous_binary(), a.shared_path("old")).unwrap();
-    let old_join_line = join_command(&a.run_ok("./old setup --new-cluster"));
-    let (_, token) = old_join_line.rsplit_once(' ').unwrap();
-    let join_line = format!("./ringrift-p2p setup --join {token}");
-    let mut node_a = a.start("./old run");
+    let (_hub, nets) = bridged_hosts(3);
+    let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["a", "b", "c"][index], &nets[index]));
+    for machine in [&a, &c] {
+        fs::copy(previous_binary(), machine.shared_path("old")).unwrap();
+    }
+    a.run_ok("./old setup --new-cluster");
+    let _node_a = a.start("./old run");
     a.wait_leader("a");
 
-    b.assert_refused(&join_line, "the node at 10.99.0.1:8770 runs an earlier release");
-    assert!(!a.run_ok("./old members").contains("10.99.0.2"));
-
-    // The token outlasts the upgrade of its node.
-    stop(&mut node_a);
-    let _node_a = a.start("./ringrift-p2p run");
-    a.wait_leader("a");
-    let _node_b = b.start(&b.run_ok(&join_line));
+    let _node_b = b.set_up(&a.join_option());
     b.wait_leader("a");
+
+    c.run_ok(&format!("./old setup {}", b.join_option()));
+    let _node_c = c.start("./old run");
+    c.wait_leader("a");
 }
 
 /// A leaked key or join token must not yield the new key while a rotation is in progress.
