@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`setup`] | `setup`: turns a machine into a node, upgrades it, or removes it |
 //! | [`lock`] | `lock --install`: runs a `lock` command line as a unit |
-//! | [`restart`] | predicts for `check` whether the installed node would start |
+//! | [`prediction`] | predicts for `check` whether the installed node would start |
 //! | [`unit`](mod@unit) | the model of the installed service, for `check` and `setup` |
 //! | `command_line`, [`environment`] | read that service's arguments and its environment |
 //! | [`lost_lines`] | finds the lines of its environment files that have no effect |
@@ -20,8 +20,8 @@ pub mod environment;
 mod launch;
 pub mod lock;
 pub mod lost_lines;
+pub mod prediction;
 mod quoting;
-pub mod restart;
 mod sandbox;
 pub mod setup;
 mod staged_file;

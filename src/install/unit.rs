@@ -15,7 +15,7 @@ use crate::store;
 
 /// The systemd service of this machine: its arguments, its environment and its sandbox.
 #[derive(Default)]
-pub struct Service {
+pub struct InstalledUnit {
     /// The words of the command line, after expansion and without the command of `exec`.
     arguments: Vec<String>,
     pub environment: Environment,
@@ -28,7 +28,7 @@ pub struct Service {
     pub(super) has_unclear_labels: bool,
 }
 
-impl Service {
+impl InstalledUnit {
     /// Returns the service, if systemd has it and a configuration is installed.
     pub fn find() -> Option<Self> {
         if !Path::new("/run/systemd/system").exists() || !Path::new(SEARCH_PATHS[1]).exists() {
@@ -149,7 +149,7 @@ impl Service {
     /// Reports a key file or a vote store with which the node could not start. With
     /// `hands_over_key`, the key is about to get the right owner.
     ///
-    /// Unlike [`predict`](super::restart::predict), this must never be wrong, because it prevents an upgrade. It therefore
+    /// Unlike [`predict`](super::prediction::predict), this must never be wrong, because it prevents an upgrade. It therefore
     /// skips the files that may look different to the service.
     pub(super) fn unusable_file_error(
         &self,
@@ -214,7 +214,7 @@ mod tests {
             ("/bin/sh -c exec ringrift-p2p run", false),
         ] {
             let arguments = command.split(' ').map(str::to_owned).collect();
-            let service = Service { arguments, ..Service::default() };
+            let service = InstalledUnit { arguments, ..InstalledUnit::default() };
             assert_eq!(service.runs_exec(), expected, "{command}");
         }
     }

@@ -17,7 +17,7 @@ use crate::config::{self, Config, Env, SERVICE_USER};
 use crate::exit::Failure;
 use crate::install::durable::ENABLED_UNITS;
 use crate::install::environment::Environment;
-use crate::install::unit::Service;
+use crate::install::unit::InstalledUnit;
 use crate::net::bind_addr;
 use crate::node_client::target::local;
 use crate::store;
@@ -278,7 +278,7 @@ impl Layout {
     /// manifest also marks a restore, because a backup includes it.
     pub(super) fn is_new_installation(&self) -> bool {
         let has_data_elsewhere =
-            || Service::find().is_some_and(|service| service.location_override().is_some());
+            || InstalledUnit::find().is_some_and(|service| service.location_override().is_some());
         !self.manifest.exists() && self.running_node().is_none() && !has_data_elsewhere()
     }
 

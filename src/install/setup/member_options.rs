@@ -10,7 +10,7 @@ use crate::config::Env;
 use crate::config::local::LocalNode;
 use crate::config::member_options::MemberOptions;
 use crate::exit::Failure;
-use crate::install::unit::Service;
+use crate::install::unit::InstalledUnit;
 use crate::startup::labels;
 use crate::startup::role::{Role, RoleError};
 
@@ -61,7 +61,7 @@ impl Member {
 
         let mut warnings = labels::warnings(&self.labels);
         if layout.is_service()
-            && let Some(service) = Service::find()
+            && let Some(service) = InstalledUnit::find()
             && let Some(setting) = service.label_override(&self.labels)
         {
             warnings.push(format!(

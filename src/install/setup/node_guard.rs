@@ -7,8 +7,8 @@ use super::steps::{Aborted, Outcome};
 use super::{refuse, service, signals};
 use crate::config::SERVICE_USER;
 use crate::exit::Failure;
-use crate::install::restart::missing_user_error;
-use crate::install::unit::Service;
+use crate::install::prediction::missing_user_error;
+use crate::install::unit::InstalledUnit;
 use crate::terminal::text::shell_quoted;
 
 pub(super) struct NodeGuard<'a> {
@@ -54,7 +54,7 @@ impl<'a> NodeGuard<'a> {
     }
 
     fn why_not_restartable(&self, chosen_user: Option<&str>) -> Option<String> {
-        let service = Service::find()?;
+        let service = InstalledUnit::find()?;
         // `setup` creates the service's own account if necessary.
         if chosen_user.is_none()
             && service::property("User") != SERVICE_USER

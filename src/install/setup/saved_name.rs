@@ -13,7 +13,7 @@ use crate::config::local_addrs::machine_has;
 use crate::config::name_owner::NameOwner;
 use crate::config::{Config, Env};
 use crate::exit::Failure;
-use crate::install::unit::Service;
+use crate::install::unit::InstalledUnit;
 
 /// What has to happen to `/etc/ringrift/node-id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub(super) fn new_name(
     let name = machine::name(Some(flag))?;
     identify(Some(name.as_str()), &Env::default(), config, machine_has)?;
 
-    if let Some(service) = Service::find()
+    if let Some(service) = InstalledUnit::find()
         && let Some(service_name) = service.env(&Env::default()).node
         && service_name != name.as_str()
     {

@@ -13,7 +13,7 @@ use crate::install::environment::Environment;
 use crate::install::sandbox::Sandbox;
 use crate::install::setup::plan::Context;
 use crate::install::setup::{environment_file, private_file};
-use crate::install::unit::Service;
+use crate::install::unit::InstalledUnit;
 
 /// Fails if the node could not read its admin token in `sandbox`, or would find another one there
 /// than in its `current` sandbox.
@@ -93,7 +93,7 @@ pub(super) fn virtual_ip_error(user: &str, config: &Config) -> Option<String> {
 
 /// Fails unless `setup` knows where the node `name` keeps its key and its data.
 pub(super) fn check_locations(config: &Config, name: Option<NodeId>) -> Result<(), Failure> {
-    if let Some(setting) = Service::find().and_then(|service| service.location_override()) {
+    if let Some(setting) = InstalledUnit::find().and_then(|service| service.location_override()) {
         return Err(refuse(&format!(
             "`setup` cannot hand the node's files to another user, because the service starts with \
              {setting}: omit --user"

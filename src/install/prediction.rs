@@ -13,7 +13,7 @@ use std::path::Path;
 use super::launch::{self, ProgramCheck};
 use super::setup::service::property;
 use super::setup::work;
-use super::unit::Service;
+use super::unit::InstalledUnit;
 use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, Env, SEARCH_PATHS};
 use crate::exit::Failure;
@@ -56,7 +56,7 @@ pub fn predict(
     config: &Config,
     me: NodeId,
     env: &Env,
-    service: Option<&Service>,
+    service: Option<&InstalledUnit>,
     is_deployed: bool,
 ) -> Prediction {
     let is_other_user = !env.is_root
@@ -132,7 +132,7 @@ pub fn predict(
 pub(super) fn predict_after_setup(
     config: &Config,
     me: NodeId,
-    service: Option<&Service>,
+    service: Option<&InstalledUnit>,
     may_be_running: bool,
 ) -> Prediction {
     let mut prediction = Prediction::default();
@@ -173,7 +173,7 @@ pub(super) fn predict_after_setup(
 }
 
 /// Adds what is wrong with the working directory and with the command of `exec`.
-fn check_launch(service: &Service, is_root: bool, prediction: &mut Prediction) {
+fn check_launch(service: &InstalledUnit, is_root: bool, prediction: &mut Prediction) {
     if !is_root || service.sandbox.has_own_mounts {
         if service.command.is_some() {
             let reason = if is_root {
@@ -261,7 +261,7 @@ fn run_preflight(config: &Config, me: NodeId, env: &Env) -> PreflightErrors {
 fn startup_labels(
     config: &Config,
     env: &Env,
-    service: Option<&Service>,
+    service: Option<&InstalledUnit>,
 ) -> Result<Option<Labels>, Failure> {
     let (flags, config_path) = match service {
         // The file being checked may be a replacement that is not installed yet.
