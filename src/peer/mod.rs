@@ -15,7 +15,7 @@
 //! | `upgrade` | the HTTP heads around a handshake |
 //! | `commands`, `reader` | admin commands and reads that one node sends to another |
 //! | `keyless`, `sealed_json` | the unencrypted protocol |
-//! | `invitation` | join tokens, and the exchange through which a joining machine gets the key |
+//! | `invitation`, `join` | join tokens, and the exchange through which a joining machine gets the key |
 //! | `replay` | replay windows, for handshakes and datagrams |
 //! | `dial`, `known_hosts` | TCP connections, directly or through a proxy |
 //! | `other_sources` | repeats a refused read from this machine's other addresses |
@@ -41,6 +41,7 @@ pub mod endpoint;
 mod hello;
 mod inbound;
 pub mod invitation;
+pub mod join;
 mod keyless;
 pub mod known_hosts;
 pub mod noise;

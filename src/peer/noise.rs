@@ -10,8 +10,8 @@
 //! ```
 //!
 //! A responder rejects an unauthenticated peer before any Diffie-Hellman operation. The first
-//! message can be replayed and lacks forward secrecy, so its payload holds only routing information
-//! and a counter.
+//! message can be replayed and lacks forward secrecy, so its payload holds no secret: only routing
+//! information and a counter, or a machine's request to [join](super::join).
 
 use ringrift_wire::Key;
 use snow::{Builder, Error, HandshakeState, TransportState};

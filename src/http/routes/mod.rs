@@ -38,7 +38,7 @@ use super::access::guard::{self, ConnAddrs};
 use super::context::RequestContext;
 use super::response::HttpResponse;
 use crate::diagnosis;
-use crate::peer::{COMMAND_PATH, invitation};
+use crate::peer::{COMMAND_PATH, join};
 use crate::state::NodeInfo;
 use crate::state::member_filter::MemberFilter;
 use crate::telemetry::{Metrics, metrics};
@@ -180,7 +180,7 @@ const ROUTES: [(&str, Access, Route); 36] = [
     ("/jobs", Admin, Route::Post(Action::ForgetJob)),
     ("/jobs/NAME", Read, Route::Jobs),
     (COMMAND_PATH, Public, Route::Post(Action::Forwarded)),
-    (invitation::PATH, Public, Route::Post(Action::Join)),
+    (join::PATH, Public, Route::Post(Action::Join)),
 ];
 
 const fn probe(respond: fn(&PageRequest<'_>) -> HttpResponse) -> Route {

@@ -15,7 +15,7 @@ use super::plan::{Context, Plan};
 use super::steps::{DesiredFile, Manifest};
 use crate::config::local::LocalNode;
 use crate::exit::{Exit, Failure};
-use crate::peer::invitation::{CurrentVoters, JoinResponse};
+use crate::peer::join::{CurrentVoters, JoinResponse};
 
 /// An address that every machine has.
 pub(super) const OWN_IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

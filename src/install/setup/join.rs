@@ -22,7 +22,8 @@ use crate::exit::{Exit, Failure};
 use crate::node_client::{HttpError, NodeUrl, block_on, failure, parse, request};
 use crate::peer::dial::Proxy;
 use crate::peer::endpoint::Endpoint;
-use crate::peer::invitation::{self, Invitation, JoinRequest, JoinResponse, PendingJoin};
+use crate::peer::invitation::{self, Invitation};
+use crate::peer::join::{self, JoinRequest, JoinResponse, PendingJoin};
 use crate::system::entropy;
 use crate::terminal::ScopedThread;
 
@@ -160,7 +161,7 @@ fn send_once(
             continue;
         }
 
-        match request(&url, &Method::POST, invitation::PATH, handshake.body.clone(), None) {
+        match request(&url, &Method::POST, join::PATH, handshake.body.clone(), None) {
             Ok((StatusCode::OK, body)) => {
                 return block_on(handshake.open_response(&body))?.ok_or_else(|| {
                     Failure::refused(format!("the server at {addr} does not recognize this token"))

@@ -18,7 +18,8 @@ use super::layout::Layout;
 use super::refuse;
 use crate::config::{BOOTSTRAP_MARKER, Config};
 use crate::exit::Failure;
-use crate::peer::invitation::{CurrentVoters, unix_minute};
+use crate::peer::invitation::unix_minute;
+use crate::peer::join::CurrentVoters;
 use crate::store;
 
 /// A data directory that ties the node `name` to some cluster.

@@ -30,9 +30,8 @@ use crate::config::{self, LoadedConfig, MAX_FILE_BYTES, recorded_port, text};
 use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::net::encryption::keyring::Keyring;
-use crate::peer::invitation::{
-    CurrentVoters, IncomingJoin, JoinRequest, JoinResponse, MAX_TTL, unix_minute,
-};
+use crate::peer::invitation::{MAX_TTL, unix_minute};
+use crate::peer::join::{CurrentVoters, IncomingJoin, JoinRequest, JoinResponse};
 use join_conflicts::Applicant;
 
 /// The timeout for connecting back to the joining node.
