@@ -9,7 +9,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::config::ConfigErrors;
 use crate::config::identity::IdentityError;
 use crate::config::token::TokenError;
-use crate::driver;
 
 /// Starts the report of a [`Failure`]. `setup` looks for it in the service's journal.
 pub(crate) const ERROR_PREFIX: &str = "error: ";
@@ -166,20 +165,5 @@ impl From<ConfigErrors> for Failure {
 impl From<IdentityError> for Failure {
     fn from(error: IdentityError) -> Self {
         Self::new(Exit::Usage, error.to_string())
-    }
-}
-
-impl From<driver::Error> for Failure {
-    fn from(error: driver::Error) -> Self {
-        let exit = match error {
-            driver::Error::Bind(_)
-            | driver::Error::BindAddr(_)
-            | driver::Error::Descriptor(_)
-            | driver::Error::NameTaken { .. } => Exit::Unavailable,
-            driver::Error::Keyring(_) => Exit::Usage,
-            driver::Error::Store(_) => Exit::VoteStore,
-            driver::Error::Invariant(_) => Exit::Invariant,
-        };
-        Self::new(exit, error.to_string())
     }
 }

@@ -31,17 +31,27 @@
 //! | `diagnosis` | the problems that `status`, the web page and the metrics report |
 //! | `http` | the HTTP API and the web page |
 //! | `process` | child processes, health checks and virtual IPs |
-//! | `work` | leader work: hooks, `exec`, and the supervisor that stops them |
-//! | `forward` | local ports that proxy to the leader |
-//! | `driver` | a node's threads and sockets, and the event loop around the protocol |
 //!
-//! # Commands that use a node
+//! # Clients of a node
 //!
 //! | Layer | Purpose |
 //! |---|---|
 //! | `exit` | exit statuses, and the error type of the subcommands |
 //! | `terminal` | tables, colors, progress messages and text formatting |
 //! | `node_client` | the HTTP client with which subcommands talk to a node |
+//!
+//! # The node's event loop
+//!
+//! | Layer | Purpose |
+//! |---|---|
+//! | `work` | leader work: hooks, `exec`, and the supervisor that stops them |
+//! | `forward` | local ports that proxy to the leader |
+//! | `driver` | a node's threads and sockets, and the event loop around the protocol |
+//!
+//! # Commands
+//!
+//! | Layer | Purpose |
+//! |---|---|
 //! | `startup` | validates and starts a node, and gives the verdict of `check` |
 //! | `holder` | the lock holder: `lock`, `once` and their watchdog |
 //! | `install` | the installer: `setup` and `lock --install` |

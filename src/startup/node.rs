@@ -263,3 +263,18 @@ pub fn die_with_parent(parent: i32) -> Result<(), Failure> {
     }
     Err(Failure::unavailable(format!("the parent process {parent} has exited")))
 }
+
+impl From<driver::Error> for Failure {
+    fn from(error: driver::Error) -> Self {
+        let exit = match error {
+            driver::Error::Bind(_)
+            | driver::Error::BindAddr(_)
+            | driver::Error::Descriptor(_)
+            | driver::Error::NameTaken { .. } => Exit::Unavailable,
+            driver::Error::Keyring(_) => Exit::Usage,
+            driver::Error::Store(_) => Exit::VoteStore,
+            driver::Error::Invariant(_) => Exit::Invariant,
+        };
+        Self::new(exit, error.to_string())
+    }
+}
