@@ -218,6 +218,7 @@ mod tests {
             plaintext: Some(plaintext.to_owned()),
             keys: vec![key.to_owned()],
             keys_in_file: vec![key.to_owned()],
+            key_file: None,
         };
         let unchanged = describe_reload(&keys("deny", "1"), &keys("deny", "1"));
         assert_eq!(unchanged, "the key file has not changed: 1\n");

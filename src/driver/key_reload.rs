@@ -38,6 +38,7 @@ pub fn active_keys(gossip: &GossipConfig, keyring: Option<&Arc<Keyring>>) -> Act
         plaintext: Some(gossip.plaintext.as_str().to_owned()),
         keys: ids.clone(),
         keys_in_file: ids,
+        key_file: gossip.key_file.as_ref().map(|path| path.to_string_lossy().into_owned()),
     };
     let required = gossip.requires_key().then(|| Arc::clone(keyring));
     ActiveKeys { public, file: gossip.key_file.clone(), required }

@@ -122,6 +122,9 @@ pub struct StatusResponse {
     /// The leader that has become unresponsive, until its lease expires.
     #[serde(default)]
     pub leader_lost: Option<LostLeader>,
+    /// Whether this node is drained, be it a voter or not; `None` from a node of 2.0.0.
+    #[serde(default)]
+    pub drained: Option<bool>,
     /// The configuration that the node is running with.
     pub config_version: ConfigVersion,
     /// The node's advertised gossip address.
@@ -155,7 +158,7 @@ pub struct StatusResponse {
     /// The access settings in the section `http`, which a node started with `--join` adopts.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub http: Map<String, Value>,
-    /// Who may use this node's API; `None` from a node of the previous release.
+    /// Who may use this node's API.
     #[serde(default)]
     pub access: Option<AccessInfo>,
     /// Always 0. This field and the following ones exist for clients of the Python orchestrator.
@@ -514,6 +517,9 @@ pub struct GossipKeys {
     /// the file is unusable.
     #[serde(default)]
     pub keys_in_file: Vec<String>,
+    /// The file from which the keys were read; `None` without keys, and from a node of 2.0.0.
+    #[serde(default)]
+    pub key_file: Option<String>,
 }
 
 /// The state of the leader hooks and command.

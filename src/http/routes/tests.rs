@@ -139,7 +139,7 @@ fn status_schema() {
         election_state =leading|=electing|=following|=waiting, election_count int,
         leader_changes int, version str, pid int, supervisor_pid int|null, work {{}}|null,
         uptime_seconds float, uptime float, timestamp str,
-        cluster str, lease_length float, lease_mode =auto|=fixed, lease_reason str|null, leader_lost {{}}|null, config_version {{}}, network {{}}, partition {{}}, vote_store {{}}, gossip {{}},
+        cluster str, lease_length float, lease_mode =auto|=fixed, lease_reason str|null, leader_lost {{}}|null, drained bool, config_version {{}}, network {{}}, partition {{}}, vote_store {{}}, gossip {{}},
         admits_others bool, shadow {{}}|null, problems [],
         summary {{}}|null, verdicts {{}},
         lease_memory =short|=long, lease_memory_reason str, access {{}},

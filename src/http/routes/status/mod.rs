@@ -96,6 +96,7 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
         lease_mode: lease_mode(context).as_str().to_owned(),
         lease_reason: lease_reason(context),
         leader_lost: leader_lost(context),
+        drained: Some(status.drained),
         config_version: config_version(context),
         network: advertised_address(context),
         partition: partition(context),
