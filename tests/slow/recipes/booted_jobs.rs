@@ -108,6 +108,21 @@ fn timer_job_lets_its_daemon_save_before_systemd_kills_it() {
     a.run("[ -e /tmp/saved ]");
 }
 
+/// `ssh-agent` is not dumpable, so `hidepid` hides it even from its own user.
+#[test(part = "systemd")]
+fn hidden_agent_does_not_delay_a_job() {
+    needs(&["ssh-agent"]);
+    let pair = Pair::boot();
+    let [a, _] = &pair.machines;
+    a.install("nightly", "setsid -w sh -c 'ssh-agent -D >/dev/null &'");
+    let timer = recipe("systemd timer", "sh")
+        .replace(" once ", " once --linger 5s ")
+        .replace("[Service]", "[Service]\nUser=myapp\nProtectProc=invisible");
+    a.run(&elapsing_soon(&timer));
+
+    wait_succeeded(a, "nightly");
+}
+
 #[test(part = "recipes")]
 fn library_upgrade_does_not_restart_the_timer_job() {
     const UPGRADE: &str = "libc=$(realpath /lib/$(uname -m)-linux-gnu/libc.so.6)
