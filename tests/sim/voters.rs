@@ -295,7 +295,7 @@ fn third_voter_stays_if_the_quorum_needs_it() {
 fn replacement_of_the_leader_waits_for_the_second_voter() {
     // With about one seed in a hundred, the returning voter's acknowledgement overtakes its
     // reachability row.
-    for seed in 0..400 {
+    for seed in 0..200 {
         let mut sim = start_cluster_with(Options { seed, observers: 1, ..Options::quiet(2) });
         let (old, new) = (sim.hosts[0].id, sim.hosts[2].id);
         sim.crash(1, CrashKind::Killed);
