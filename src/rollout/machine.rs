@@ -68,6 +68,8 @@ pub enum Request<'a> {
     Read(&'a str),
     /// Returns the path of a file if every user may read it, and otherwise nothing.
     WorldReadable(&'a str),
+    /// Returns the whole seconds since a file was changed, or nothing if there is no such file.
+    SecondsSinceChange(&'a str),
     /// Replaces a file atomically.
     Write {
         path: &'a str,

@@ -52,6 +52,8 @@ key_file_option() {
 
 read_file() { [ ! -e "$1" ] || base64 <"$1"; }
 
+seconds_since_change() { [ ! -e "$1" ] || echo $(($(date +%s) - $(stat -L -c %Z "$1"))); }
+
 # Each of these sets the owner and the permissions of the file that is being written.
 access_like() {
     owner=$(stat -L -c %u:%g "$1")

@@ -172,6 +172,7 @@ fn command_line(request: Request<'_>) -> Vec<String> {
         Request::KeyFileOption(pid) => words(&["key_file_option", &pid.to_string()]),
         Request::Read(path) => words(&["read_file", path]),
         Request::WorldReadable(path) => words(&["find", "-L", path, "-perm", "-004"]),
+        Request::SecondsSinceChange(path) => words(&["seconds_since_change", path]),
         Request::Write { path, contents, access } => {
             let (function, argument) = match access {
                 Access::Like(model) => ("access_like", model.to_owned()),

@@ -1,5 +1,6 @@
 //! Runs every check that precedes the first change.
 
+use core::time::Duration;
 use ringrift_client::api::StatusResponse;
 use ringrift_client::api::summary::WorkState;
 use ringrift_proto::node::format_list;
@@ -10,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::health::{Health, leader_work};
-use super::inspect::{Files, History, Installation, Progress};
+use super::inspect::{FILE_WATCH_DELAY, Files, History, Installation, Progress};
 use super::monitor::{Monitor, SUMMARY_TIMEOUT};
 use super::plan::{self, Action, Encryption, Plan, Target};
 use super::{NewFile, Overrides};
@@ -263,7 +264,7 @@ fn check_privacy(targets: &[Target], new: &NewFile) -> Option<String> {
 fn check_on_machines(cluster: &Cluster<'_>, plan: &mut Plan, new: &NewFile) -> Vec<String> {
     let results = in_parallel(&plan.targets, |target| match target.action {
         Action::Nothing | Action::Finish => Ok((String::new(), Vec::new())),
-        _ => Ok::<_, Error>((check_machine(target, new)?, keys_to_load(target, new)?)),
+        _ => Ok::<_, Error>((check_machine(target, new)?, keys_to_load(cluster, target, new)?)),
     });
 
     let mut obstacles = Vec::new();
@@ -329,7 +330,11 @@ fn check_machine(target: &Target, new: &NewFile) -> Result<String, Error> {
 
 /// Returns the IDs of the keys that a node would load with the new file. The key file is read only if
 /// the node cannot tell, because sudo may record what a session reads.
-fn keys_to_load(target: &Target, new: &NewFile) -> Result<Vec<String>, Error> {
+fn keys_to_load(
+    cluster: &Cluster<'_>,
+    target: &Target,
+    new: &NewFile,
+) -> Result<Vec<String>, Error> {
     let Target { machine, installation, .. } = target;
     let Some(key_file) = new.config.gossip.key_file.as_deref().and_then(Path::to_str) else {
         return Ok(Vec::new());
@@ -339,7 +344,11 @@ fn keys_to_load(target: &Target, new: &NewFile) -> Result<Vec<String>, Error> {
         && old.gossip.key_file == new.config.gossip.key_file
         && !status.gossip.keys.is_empty()
     {
-        return Ok(status.gossip.keys_in_file.clone());
+        // The node looks at its key file only every few seconds.
+        let age = machine.text(Request::SecondsSinceChange(key_file))?;
+        let age = age.parse().map_or(Duration::MAX, Duration::from_secs);
+        cluster.environment.sleep(FILE_WATCH_DELAY.saturating_sub(age));
+        return Ok(machine.status()?.gossip.keys_in_file);
     }
 
     // `check` has judged a file that only the service can see.

@@ -3,6 +3,7 @@
 use ringrift_client::api::summary::{WorkState, WorkSummary};
 use ringrift_client::api::{Ineligibility, LocksResponse, ServiceInfo, StatusResponse};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 use crate::state::services::is_healthy_name;
 use crate::work::policy::SETTLING_TIME;
@@ -20,10 +21,10 @@ pub(super) struct Health {
     /// How long its program had been running, up to [`SETTLING_TIME`].
     settled_seconds: f64,
     /// The voters that passed their own health check.
-    voters: Vec<String>,
-    services: Vec<String>,
+    voters: BTreeSet<String>,
+    services: BTreeSet<String>,
     /// The services that another machine could have taken over.
-    services_with_successor: Vec<String>,
+    services_with_successor: BTreeSet<String>,
 }
 
 impl Health {
@@ -43,16 +44,26 @@ impl Health {
 
         for (name, voter) in status.voters.iter() {
             if voter.alive && voter.ineligible.is_none() {
-                health.voters.push(name.clone());
+                health.voters.insert(name.clone());
             }
         }
         for service in locks.services.iter().filter(|service| is_served(service)) {
-            health.services.push(service.lock.clone());
+            health.services.insert(service.lock.clone());
             if service.successor.is_some() {
-                health.services_with_successor.push(service.lock.clone());
+                health.services_with_successor.insert(service.lock.clone());
             }
         }
         health
+    }
+
+    /// Also expects everything that was healthy `earlier`.
+    pub(super) fn expect_all_of(&mut self, earlier: &Self) {
+        self.expect_work_of(earlier);
+        self.has_leader |= earlier.has_leader;
+        self.settled_seconds = self.settled_seconds.max(earlier.settled_seconds);
+        self.voters.extend(earlier.voters.clone());
+        self.services.extend(earlier.services.clone());
+        self.services_with_successor.extend(earlier.services_with_successor.clone());
     }
 
     /// Also expects the leader's work to be as healthy as it was `earlier`.
@@ -91,25 +102,7 @@ impl Health {
         locks: &LocksResponse,
         must_settle: bool,
     ) -> Result<(), String> {
-        if self.work {
-            let work = leader_work(status).ok_or("the leader has not reported on its work")?;
-            let leader = status.leader_id.as_deref().unwrap_or_default();
-            if work.state == WorkState::Idle && self.was_serving {
-                return Err(format!("{leader} leads, but has no work to run"));
-            }
-            if !matches!(work.state, WorkState::Serving | WorkState::Idle | WorkState::Stopped) {
-                let reason = work.reason.as_deref().unwrap_or("its work does not serve");
-                return Err(format!("{leader} leads, but {reason}"));
-            }
-            if must_settle
-                && running_seconds(status).is_some_and(|seconds| seconds < self.settled_seconds)
-            {
-                return Err(format!(
-                    "the leader's program has not run for {:.0} s",
-                    self.settled_seconds
-                ));
-            }
-        }
+        self.check_leader_work(status, must_settle)?;
 
         for name in &self.services {
             let service = locks.services.iter().find(|service| service.lock == *name);
@@ -119,6 +112,36 @@ impl Health {
             if service.successor.is_none() && self.services_with_successor.contains(name) {
                 return Err(format!("no other machine could take over the service {name}"));
             }
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::check_work`], without the services.
+    pub(super) fn check_leader_work(
+        &self,
+        status: &StatusResponse,
+        must_settle: bool,
+    ) -> Result<(), String> {
+        if !self.work {
+            return Ok(());
+        }
+
+        let work = leader_work(status).ok_or("the leader has not reported on its work")?;
+        let leader = status.leader_id.as_deref().unwrap_or_default();
+        if work.state == WorkState::Idle && self.was_serving {
+            return Err(format!("{leader} leads, but has no work to run"));
+        }
+        if !matches!(work.state, WorkState::Serving | WorkState::Idle | WorkState::Stopped) {
+            let reason = work.reason.as_deref().unwrap_or("its work does not serve");
+            return Err(format!("{leader} leads, but {reason}"));
+        }
+        if must_settle
+            && running_seconds(status).is_some_and(|seconds| seconds < self.settled_seconds)
+        {
+            return Err(format!(
+                "the leader's program has not run for {:.0} s",
+                self.settled_seconds
+            ));
         }
         Ok(())
     }

@@ -16,8 +16,8 @@ use crate::config::{self, Config, SEARCH_PATHS};
 use crate::rollout::cluster::{Cluster, Login, Member, NodeState, Role};
 use crate::rollout::machine::{Error, Machine};
 
-/// How long a node may take to notice that its file has changed.
-const FILE_WATCH_DELAY: Duration = Duration::from_secs(6);
+/// How long a node may take to notice that its configuration or its key file has changed.
+pub(super) const FILE_WATCH_DELAY: Duration = Duration::from_secs(6);
 
 /// How far a machine is on the way to the new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +50,8 @@ pub(super) struct Installation {
     pub(super) runs_lost_file: bool,
     /// The file to put back if the rollout fails.
     pub(super) restore: Vec<u8>,
+    /// Whether it has got the new file before the others, without keeping theirs as its previous file.
+    pub(super) lacks_backup: bool,
     /// The file before `restore`, which is then the previous file again.
     pub(super) earlier: Option<Vec<u8>>,
     /// Its marker, which is open only with [`Progress::Begun`].
@@ -155,7 +157,8 @@ impl<'a> History<'a> {
 
         let markers: Vec<&Marker> = self.machines.iter().flat_map(|files| &files.marker).collect();
         let is_common_new = is_same_text(&common, &self.new.bytes);
-        for Installation { file, progress, restore, .. } in &mut installations {
+        for (files, installation) in self.machines.iter().zip(&mut installations) {
+            let Installation { file, progress, restore, lacks_backup, .. } = installation;
             let is_explained = shared.iter().any(|other| is_same_text(other, file))
                 || markers.iter().any(|marker| self.accounts_for(marker, file))
                 // New voters that were installed with the new file may outnumber the survivors.
@@ -163,7 +166,10 @@ impl<'a> History<'a> {
             match progress {
                 Progress::NotStarted if !is_explained => *progress = Progress::Diverged,
                 // An edit in place has overwritten this file, and the node may run with an older one.
-                Progress::HasFile if !is_common_new => restore.clone_from(&common),
+                Progress::HasFile if !is_common_new => {
+                    restore.clone_from(&common);
+                    *lacks_backup = files.previous.as_ref() != Some(&common);
+                }
                 _ => {}
             }
         }
@@ -198,6 +204,7 @@ impl<'a> History<'a> {
             in_effect: running.map(|(_, config)| config).or(config).cloned(),
             runs_lost_file: running.is_none() && files.has_unapplied_changes(),
             restore: restore.to_vec(),
+            lacks_backup: false,
             earlier: previous.clone().filter(|previous| previous != restore),
             marker,
         }
@@ -213,11 +220,14 @@ impl<'a> History<'a> {
         (files.file == saved || self.accounts_for(marker, &files.file)).then_some(saved)
     }
 
-    /// Returns whether every node has run with the file of a machine's marker, so that this file, and
-    /// no longer `saved`, is the one to restore. A rollout of the same file still has to verify it.
+    /// Returns whether every node has run with the file of a machine's marker, and the work has survived
+    /// it. That file, and no longer `saved`, is then the one to restore. A rollout of the same file still
+    /// has to verify it.
     fn is_complete(&self, files: &Files, saved: &[u8]) -> bool {
-        let Some(Marker { new_hash, .. }) = &files.marker else { return true };
+        let Some(Marker { new_hash, health, .. }) = &files.marker else { return true };
+        let mut statuses = self.machines.iter().filter_map(|other| other.state.status());
         *new_hash != self.new.config.hash
+            && statuses.any(|status| health.check_leader_work(status, false).is_ok())
             && self
                 .machines
                 .iter()

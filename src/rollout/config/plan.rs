@@ -37,12 +37,12 @@ impl Plan {
         self.final_health = health;
         for marker in self.targets.iter().flat_map(|target| &target.installation.marker) {
             if marker.new_hash == new.config.hash {
-                self.health = marker.health.clone();
-                self.final_health = marker.health.clone();
-                break;
+                self.health.expect_all_of(&marker.health);
+                self.final_health.expect_all_of(&marker.health);
+            } else {
+                // This file may be the repair, so the work need not serve until every node has it.
+                self.final_health.expect_work_of(&marker.health);
             }
-            // This file may be the repair, so the work need not serve until every node has it.
-            self.final_health.expect_work_of(&marker.health);
         }
         if !keeps_work {
             self.health.waive_work();
@@ -127,7 +127,7 @@ impl Encryption {
 
 /// Decides what a machine needs.
 pub(super) fn action(installation: &Installation, new: &NewFile) -> Action {
-    let without_restart = if installation.file != new.bytes {
+    let without_restart = if installation.file != new.bytes || installation.lacks_backup {
         Action::Install
     } else if installation.marker.is_some() {
         Action::Finish

@@ -502,6 +502,60 @@ fn interrupted_file_that_every_node_ran_with_is_restored() {
 }
 
 #[test]
+fn interrupted_file_that_breaks_the_work_does_not_become_the_previous_file() {
+    let bad = with(&format!("health.http: {BAD_URL}"));
+    let model = interrupt(|| Model::new(OLD), &bad, |state| state.leader == Some("b"));
+    // The operator finishes the last step by hand.
+    model.write("a", CONFIG, &bad);
+    model.edit("a", |host| host.start(Duration::ZERO));
+
+    roll_out(&model, &with(HEALTH)).unwrap();
+    for host in model.state().hosts.values() {
+        assert_eq!(host.files[&format!("{CONFIG}.previous")], OLD);
+    }
+}
+
+#[test]
+fn work_that_has_started_since_an_interruption_is_guarded() {
+    let stopped_cluster = || {
+        let model = Model::new(OLD);
+        model.state().is_work_stopped = true;
+        model
+    };
+    let bad = with(&format!("health.http: {BAD_URL}"));
+    let model = interrupt(stopped_cluster, &bad, |state| state.hosts["b"].runs(&bad));
+    model.state().is_work_stopped = false;
+
+    let result = roll_out_with(&model, &bad, &Options::default(), FORCE);
+    assert_fails(result, Exit::Unavailable, "The previous file is back");
+}
+
+#[test]
+fn machine_that_has_tried_the_file_first_gets_the_same_previous_file() {
+    let model = Model::new(OLD);
+    roll_out(&model, &with(HEALTH)).unwrap();
+    model.write("a", CONFIG, &with(SETTING));
+    model.edit("a", |host| host.start(Duration::ZERO));
+
+    roll_out(&model, &with(SETTING)).unwrap();
+    for host in model.state().hosts.values() {
+        assert_eq!(host.files[&format!("{CONFIG}.previous")], with(HEALTH));
+    }
+}
+
+#[test]
+fn key_file_that_has_just_changed_is_noticed() {
+    let file = encrypted("deny");
+    let model = Model::new(&file);
+    model.write("b", KEYS, &key_file("b"));
+    let now = model.state().now;
+    model.edit("b", |host| host.keys_changed_at = Some(now));
+
+    let result = roll_out(&model, &format!("{file}\n{SETTING}"));
+    assert_fails(result, Exit::Refused, "gossip keys differ");
+}
+
+#[test]
 fn work_that_an_interrupted_rollout_has_broken_must_serve_again() {
     let bad = with(&format!("health.http: {BAD_URL}"));
     let broken_cluster = || interrupt(|| Model::new(OLD), &bad, |state| state.leader == Some("b"));

@@ -228,8 +228,10 @@ impl History {
             self.missed.push(file.clone());
         }
 
-        // A rollout cannot see a worker that is down, so it may come to either conclusion.
+        // A rollout cannot see a worker that is down, nor tell why the work does not serve. It may then
+        // come to either conclusion.
         let is_certain = file != next
+            && is_serving(&state)
             && NAMES.into_iter().all(|name| has_file(name) && state.hosts[name].answers());
         if NAMES[..3]
             .iter()

@@ -98,6 +98,8 @@ pub struct Host {
     pub journal: Vec<String>,
     pub drained_at: Option<Duration>,
     pub restarts: u32,
+    /// When its key file was last changed by hand. Its node notices that after five seconds.
+    pub keys_changed_at: Option<Duration>,
 }
 
 /// What happens to one request.
@@ -178,6 +180,7 @@ impl Model {
             journal: Vec::new(),
             drained_at: None,
             restarts: 0,
+            keys_changed_at: None,
         };
         host.start(Duration::ZERO);
         self.state().hosts.insert(name, host);
@@ -397,7 +400,9 @@ impl State {
             pid: 7,
             ..StatusResponse::default()
         };
-        status.gossip.keys_in_file = host.read_keys().keys;
+        let is_noticed = host.keys_changed_at.is_none_or(|at| (self.now - at).as_secs() >= 5);
+        status.gossip.keys_in_file =
+            if is_noticed { host.read_keys().keys } else { process.gossip.keys.clone() };
         if host.quirk == Some(Quirk::Foreign) {
             status.this.leader_term = Some(99);
         }
@@ -518,6 +523,7 @@ impl State {
 
     /// Answers a request, unless it changes how the machine behaves.
     fn read(&mut self, name: &str, request: Request<'_>) -> Option<Result<Vec<u8>, Error>> {
+        let now = self.now;
         let host = self.hosts.get_mut(name).unwrap();
         let is_service = !matches!(
             host.quirk,
@@ -528,6 +534,10 @@ impl State {
                 Err(failed("another rollout is running there"))
             }
             Request::Lock | Request::CheckWritable(_) | Request::WorldReadable(_) => Ok(Vec::new()),
+            Request::SecondsSinceChange(_) => {
+                let age = host.keys_changed_at.map_or(Duration::MAX, |at| now - at);
+                Ok(age.as_secs().to_string().into_bytes())
+            }
             Request::Record(command) => {
                 host.journal.push(command.to_owned());
                 Ok(Vec::new())
