@@ -8,8 +8,10 @@ use super::query::output_within;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns whether the processes that `main` leaves in its unit or container get SIGKILL when it
-/// exits, without a SIGTERM first. This blocks for up to a second.
+/// Returns whether the processes that `main` leaves in its service or container get SIGKILL when that
+/// ends, without a SIGTERM first. This blocks for up to a second.
+///
+/// A service may outlive `main`, but nothing tells a scheduler from a wrapper that is about to exit.
 pub(crate) fn kills_leftovers_of(main: u32) -> bool {
     // The kernel kills the rest of a PID namespace with its first process.
     if main == 1 {
@@ -20,9 +22,9 @@ pub(crate) fn kills_leftovers_of(main: u32) -> bool {
     let Some((manager, unit)) = groups.lines().find_map(find_service) else { return false };
 
     let mut show = Command::new("systemctl");
-    show.args([manager, "show", "--property=Type,MainPID,RemainAfterExit,KillMode,KillSignal"]);
+    show.args([manager, "show", "--property=RemainAfterExit,KillMode,KillSignal"]);
     match output_within(show.args(["--", unit]), TIMEOUT) {
-        Some(properties) if !properties.is_empty() => kills_without_sigterm(&properties, main),
+        Some(properties) if !properties.is_empty() => kills_without_sigterm(&properties),
         // Most services end with their main process, so a SIGTERM can only help.
         _ => env::var("SYSTEMD_EXEC_PID") == Ok(main.to_string()),
     }
@@ -42,14 +44,12 @@ fn find_service(group: &str) -> Option<(&'static str, &str)> {
     unit.ends_with(".service").then_some((manager, unit))
 }
 
-fn kills_without_sigterm(properties: &str, main: u32) -> bool {
+fn kills_without_sigterm(properties: &str) -> bool {
     let has = |property: &str| properties.lines().any(|line| line == property);
 
-    // Any other service, such as a scheduler, outlives the job.
-    let ends_soon = has("Type=oneshot") || has(&format!("MainPID={main}"));
     let sends_only_sigkill =
         has("KillMode=mixed") || (has("KillMode=control-group") && has("KillSignal=9"));
-    ends_soon && has("RemainAfterExit=no") && sends_only_sigkill
+    has("RemainAfterExit=no") && sends_only_sigkill
 }
 
 #[cfg(test)]
@@ -72,22 +72,16 @@ mod tests {
     }
 
     #[test]
-    fn only_a_unit_that_ends_with_the_job_kills_its_leftovers() {
+    fn only_some_kill_modes_omit_sigterm() {
         for (properties, expected) in [
-            ("Type=oneshot MainPID=7 RemainAfterExit=no KillMode=mixed", true),
-            ("Type=oneshot MainPID=3 RemainAfterExit=no KillMode=mixed", true),
-            ("Type=simple MainPID=7 RemainAfterExit=no KillMode=mixed", true),
-            ("Type=simple MainPID=7 RemainAfterExit=no KillMode=control-group KillSignal=9", true),
-            (
-                "Type=simple MainPID=7 RemainAfterExit=no KillMode=control-group KillSignal=15",
-                false,
-            ),
-            ("Type=simple MainPID=3 RemainAfterExit=no KillMode=mixed", false),
-            ("Type=oneshot MainPID=7 RemainAfterExit=yes KillMode=mixed", false),
-            ("Type=oneshot MainPID=7 RemainAfterExit=no KillMode=process", false),
+            ("RemainAfterExit=no KillMode=mixed KillSignal=15", true),
+            ("RemainAfterExit=no KillMode=control-group KillSignal=9", true),
+            ("RemainAfterExit=no KillMode=control-group KillSignal=15", false),
+            ("RemainAfterExit=no KillMode=process KillSignal=9", false),
+            ("RemainAfterExit=yes KillMode=mixed KillSignal=15", false),
         ] {
             let lines = properties.replace(' ', "\n");
-            assert_eq!(kills_without_sigterm(&lines, 7), expected, "{properties}");
+            assert_eq!(kills_without_sigterm(&lines), expected, "{properties}");
         }
     }
 }
