@@ -315,17 +315,10 @@ impl Relay {
     }
 
     fn identify_sender(&self, received: &ReceivedSignal) -> Sender {
-        if !self.is_job || !received.is_termination() {
-            return Sender::Outside;
-        }
-
-        match received.identify_sender(Pid::from_child(&self.watchdog)) {
-            // One system call signals a whole process group, so there is no skew to wait for.
-            Sender::Exited { pid, .. } => {
-                let is_broadcast = self.observer.observed().contains(received.signal);
-                Sender::Exited { pid, is_broadcast }
-            }
-            sender => sender,
+        if self.is_job && received.is_termination() {
+            received.identify_sender(Pid::from_child(&self.watchdog))
+        } else {
+            Sender::Outside
         }
     }
 

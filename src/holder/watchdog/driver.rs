@@ -40,6 +40,10 @@ const REPORT_ON_TERMINAL_AFTER: Duration = Duration::from_millis(200);
 /// The same elsewhere, where the report may cost an email from cron.
 const REPORT_AFTER: Duration = Duration::from_secs(55);
 
+/// The shortest and the longest time between two listings of a job's processes.
+const MIN_CENSUS_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_CENSUS_INTERVAL: Duration = Duration::from_secs(1);
+
 pub(super) fn now() -> Duration {
     Duration::from_nanos(SystemClock.now().as_nanos())
 }
@@ -72,6 +76,9 @@ pub(super) struct Driver<'a> {
     linger: Option<Duration>,
     /// Whether SIGHUP has killed a leftover.
     has_lost_work_to_hangup: bool,
+    started_at: Duration,
+    /// When to list the job's processes next. See [`Self::take_census`].
+    census_at: Duration,
     /// The unfinished work at the last look.
     work: Vec<Pid>,
     /// Whether a daemon that stays in the unit of `once` would get only SIGKILL from systemd.
@@ -118,6 +125,12 @@ impl<'a> Driver<'a> {
             kill_mode: assignment.kill_mode,
             linger: assignment.linger,
             has_lost_work_to_hangup: false,
+            started_at: now(),
+            census_at: if config.job.is_some() {
+                now() + MIN_CENSUS_INTERVAL
+            } else {
+                Duration::MAX
+            },
             work: Vec::new(),
             unit_kills_daemons: false,
             has_spared_daemons: false,
@@ -186,7 +199,12 @@ impl<'a> Driver<'a> {
                 inbox.report_stage(Stage::Stopping);
             }
 
+            if checked_at >= self.census_at {
+                self.take_census(inbox);
+            }
+
             let due = self.supervision.next_deadline(checked_at).unwrap_or(Duration::MAX);
+            let due = due.min(self.census_at);
             tokio::select! {
                 () = inbox.wait() => {}
                 () = addresses.changed() => {}
@@ -196,11 +214,21 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Lists the job's processes, because a wrapper such as `sh -c` can reap its script before the
+    /// script's `kill 0` is read. The interval grows with the job's age, so that a short script is seen too.
+    fn take_census(&mut self, inbox: &mut Inbox) {
+        let pids = self.processes().into_iter().map(Pid::as_raw_pid);
+        inbox.terminations.note_processes(pids, now());
+
+        let age = now() - self.started_at;
+        self.census_at = now() + (age / 2).clamp(MIN_CENSUS_INTERVAL, MAX_CENSUS_INTERVAL);
+    }
+
     fn reap(&mut self, inbox: &mut Inbox) -> Reaped {
         let mut command_status = None;
         let mut work_failures = BTreeSet::new();
         let has_children = descendants::reap(|pid, wait| {
-            inbox.terminations.on_exit(pid.as_raw_pid(), now());
+            inbox.terminations.note_processes([pid.as_raw_pid()], now());
 
             let status = exit_code(wait.exit_status(), wait.terminating_signal());
             if self.command.take_if(|command| command.as_raw() == pid.as_raw_pid()).is_some() {
@@ -221,13 +249,10 @@ impl<'a> Driver<'a> {
 
         let is_job = self.config.job.is_some();
         let mut is_due_to_shutdown = false;
-        if is_job && !inbox.terminations.has_outside_signal() {
+        if is_job && !inbox.is_terminating() {
             // Under cron, a shutdown signals the job only after it has stopped what the job needs.
             let check = async { status != 0 && self.ask(shutdown::has_begun).await };
             (is_due_to_shutdown, ()) = tokio::join!(check, self.collect_signals(inbox));
-        }
-        if self.supervision.has_failed_unsignalled() {
-            inbox.terminations.attribute_to_job(now());
         }
 
         // SIGKILL to the process group kills the command and `lock` together.

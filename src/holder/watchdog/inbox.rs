@@ -108,7 +108,7 @@ impl Inbox {
         }
     }
 
-    pub(super) fn is_terminating(&self) -> bool {
+    pub(super) const fn is_terminating(&self) -> bool {
         self.terminations.first().is_some()
     }
 
@@ -164,7 +164,7 @@ impl Inbox {
         self.send(&FromWatchdog::Flush);
         let reply = async {
             self.receive();
-            while self.is_open && !self.is_flushed && !self.terminations.has_outside_signal() {
+            while self.is_open && !self.is_flushed && !self.is_terminating() {
                 self.wait().await;
                 self.receive();
             }

@@ -34,14 +34,14 @@ impl ReceivedSignal {
     }
 
     /// Finds out whether it comes from the job under `watchdog`. Call this promptly, because the sender
-    /// may be about to exit. The signal itself does not show whether it was broadcast.
+    /// may be about to exit.
     #[must_use]
     pub fn identify_sender(&self, watchdog: Pid) -> Sender {
         let Some(pid) = self.from_process else { return Sender::Outside };
         match tree::descends_from(pid, watchdog) {
             Some(true) => Sender::Job,
             Some(false) => Sender::Outside,
-            None => Sender::Exited { pid: pid.as_raw_pid(), is_broadcast: false },
+            None => Sender::Exited(pid.as_raw_pid()),
         }
     }
 }

@@ -341,11 +341,6 @@ impl Supervision {
         self.stage == Stage::AwaitingWork
     }
 
-    /// Returns whether the command has failed, although the watchdog has passed no signal to it.
-    pub(super) fn has_failed_unsignalled(&self) -> bool {
-        self.forwarded == SigSet::empty() && self.exit.as_ref().is_some_and(|exit| exit.status != 0)
-    }
-
     /// Returns when the processes get SIGKILL, unless an event changes that.
     pub(super) fn kill_at(&self) -> Duration {
         match self.stage {

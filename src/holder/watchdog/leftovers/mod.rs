@@ -95,8 +95,8 @@ impl Leftovers {
 
         let advice = if has_work && linger.is_none() {
             "; to wait for such processes, use --linger"
-        } else if !has_work && is_mailed {
-            "; to stop daemons without this message, use --linger 0"
+        } else if !has_work && !is_expected {
+            "; to give daemons more time, raise --grace, or to accept their stop, use --linger 0"
         } else {
             ""
         };

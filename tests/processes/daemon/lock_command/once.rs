@@ -66,7 +66,7 @@ fn signal_from_the_job_itself_does_not_interrupt_it() {
         ("survives", "trap 'trap \"\" TERM; kill 0' EXIT", "bash job", 0),
         ("goes-on", "trap '' TERM; kill 0; sleep 0.2", "bash job", 0),
         ("parent", "kill $PPID; sleep 0.2", "bash job", 0),
-        ("wrapped", "trap 'kill 0' EXIT", "sh -c 'bash job; exit $?'", 143),
+        ("wrapped", "trap 'kill 0' EXIT; sleep 1", "sh -c 'bash job; exit $?'", 143),
     ] {
         machine.write("job", script);
         let (actual, _, log) = machine.run(&format!("exec $P once {name} -- {command}"));
@@ -89,6 +89,34 @@ fn outside_signal_interrupts_a_job_that_also_signals_its_group() {
         assert_eq!(machine.run(&format!("{kill}{}", once.pid())).0, 0);
         finish(once);
         assert_eq!(machine.outcome(name), ("interrupted".to_owned(), Some(0)), "{name}");
+    }
+}
+
+/// With `once` suspended, the sender is certainly gone by the time that its signal is read.
+#[test]
+fn sender_that_has_exited_counts_as_the_job_only_if_it_was_part_of_it() {
+    let machine = Machine::new();
+    let sender = "until [ -s target ]; do sleep 0.05; done; kill $(cat target)";
+    machine.write("sender", &format!("sleep 1; touch up; {sender}"));
+    for (name, is_own, outcome) in [("own", true, "finished"), ("other", false, "interrupted")] {
+        machine.remove(&["up", "target", "sent", "go"]);
+        let first_step = if is_own { "sh sender; touch sent" } else { "touch up" };
+        let job = format!("{first_step}; until [ -e go ]; do sleep 0.05; done; exit 3");
+        let once = machine.hold(&format!("once {name}"), &job);
+
+        once.signal(Signal::STOP);
+        wait_for("`once` to stop", || is_stopped(once.pid()).then_some(()));
+        machine.write("target", &once.pid().to_string());
+        if is_own {
+            machine.wait_for_file("sent");
+        } else {
+            machine.run(sender);
+        }
+        once.signal(Signal::CONT);
+
+        machine.write("go", "");
+        finish(once);
+        assert_eq!(machine.outcome(name).0, outcome, "{name}");
     }
 }
 
