@@ -17,7 +17,6 @@ use std::sync::mpsc;
 use std::thread;
 use tracing::info;
 
-use super::address_order::AddressOrder;
 use super::resolver::BlockingResolver;
 use crate::config::local_addrs::{machine_has, source_address};
 use crate::config::{Address, Config, DEFAULT_PORT, is_tailscale};
@@ -78,7 +77,6 @@ pub fn find(
     me: NodeId,
     flag: Option<AdvertiseAddr>,
     bound: Option<IpAddr>,
-    order: AddressOrder,
 ) -> InitialAddress {
     let host = config.hosts.get(&me);
     let port = host.map_or(DEFAULT_PORT, |host| host.port);
@@ -100,11 +98,10 @@ pub fn find(
     let (sender, result) = mpsc::channel();
     let thread = thread::Builder::new().name("own-address".to_owned()).spawn(move || {
         let resolver = BlockingResolver::default();
-        let source = || source_addr_towards(&others, &resolver, order);
-        let mut resolved =
+        let resolved =
             own_name.map(|name| resolve_own_name(&resolver, &name, port)).unwrap_or_default();
-        order.sort_own(&mut resolved, source);
-        let (ip, is_resolved) = choose(&resolved, is_local, source);
+        let (ip, is_resolved) =
+            choose(&resolved, is_local, || source_addr_towards(&others, &resolver));
         // The receiver is gone if the lookup timed out.
         let _ = sender.send((ip, is_resolved, resolved.iter().any(IpAddr::is_loopback)));
     });
@@ -157,12 +154,8 @@ fn other_hosts(config: &Config, me: NodeId) -> Vec<(Address, u16)> {
 
 /// Returns the address at which `hosts` see this machine. If they are on the tailnet, this is the
 /// machine's Tailscale address, even if the kernel's route has another source address.
-fn source_addr_towards(
-    hosts: &[(Address, u16)],
-    resolver: &BlockingResolver,
-    order: AddressOrder,
-) -> Option<IpAddr> {
-    let routed = local_addr_towards(hosts, resolver, order);
+fn source_addr_towards(hosts: &[(Address, u16)], resolver: &BlockingResolver) -> Option<IpAddr> {
+    let routed = local_addr_towards(hosts, resolver);
     if let Some(peer) = hosts.iter().find_map(|(address, _)| address.ip())
         && is_tailscale(peer)
         && !routed.is_some_and(is_tailscale)
@@ -198,17 +191,12 @@ fn choose(
 }
 
 /// Returns the source address of the route to the first of `hosts` that has one.
-fn local_addr_towards(
-    hosts: &[(Address, u16)],
-    resolver: &BlockingResolver,
-    order: AddressOrder,
-) -> Option<IpAddr> {
+fn local_addr_towards(hosts: &[(Address, u16)], resolver: &BlockingResolver) -> Option<IpAddr> {
     hosts.iter().find_map(|(address, port)| {
-        let mut ips = match address {
+        let ips = match address {
             Address::Ip(ip) => vec![*ip],
             Address::Name(name) => resolver.look_up(name, *port),
         };
-        order.sort(&mut ips, |ip| *ip);
         ips.into_iter().find_map(|ip| source_address((ip, *port).into()).ok())
     })
 }
@@ -244,14 +232,10 @@ mod tests {
         let file = include_str!("../../config/loopback.yaml");
         let config = config::parse(file).unwrap().config;
         let unlisted = "unlisted".parse().unwrap();
-        let InitialAddress { address: own, warning, .. } =
-            find(&config, unlisted, None, None, AddressOrder::System);
+        let InitialAddress { address: own, warning, .. } = find(&config, unlisted, None, None);
         assert!(own.ip().is_loopback() && own.port() == DEFAULT_PORT && warning.is_none());
         let flag = "10.9.9.9:7".parse().ok();
-        assert_eq!(
-            find(&config, unlisted, flag, None, AddressOrder::System).address,
-            "10.9.9.9:7".parse().unwrap()
-        );
+        assert_eq!(find(&config, unlisted, flag, None).address, "10.9.9.9:7".parse().unwrap());
     }
 
     #[test]
@@ -259,7 +243,7 @@ mod tests {
         let text = "voters: [a]\nhosts:\n  a: {address: nowhere.invalid}\n";
         let config = config::parse(text).unwrap().config;
         let InitialAddress { address: own, warning, .. } =
-            find(&config, "a".parse().unwrap(), None, None, AddressOrder::System);
+            find(&config, "a".parse().unwrap(), None, None);
         assert!(own.ip().is_unspecified());
         assert!(warning.is_some_and(|text| text.contains("nowhere.invalid")));
     }
@@ -269,7 +253,7 @@ mod tests {
         let config =
             config::parse("voters: [a]\nhosts:\n  a: {address: localhost}\n").unwrap().config;
         let InitialAddress { address: own, warning, .. } =
-            find(&config, "a".parse().unwrap(), None, None, AddressOrder::System);
+            find(&config, "a".parse().unwrap(), None, None);
         assert!(!own.ip().is_loopback());
         assert_eq!(warning, None);
     }

@@ -10,10 +10,9 @@
 //! | [`address_tracker`] | changes of the advertised address |
 //! | [`source_pin`] | the source address of gossip on a machine with several IPv6 addresses |
 //! | `check` | the probe datagrams of `check --net` |
-//! | [`peer_names`], [`resolver`], [`address_order`] | resolution of peers' host names |
+//! | [`peer_names`], [`resolver`] | resolution of peers' host names |
 //! | [`tailscale`] | the state of Tailscale on this machine |
 
-pub mod address_order;
 pub mod address_tracker;
 pub mod advertise_addr;
 pub mod bind_addr;

@@ -16,7 +16,6 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::address_order::AddressOrder;
 use super::peer_names::Resolver;
 use super::tailscale::{self, Tailscale};
 
@@ -30,17 +29,12 @@ type CachedStatus = (Instant, Option<Tailscale>);
 #[derive(Clone, Debug, Default)]
 pub struct SystemResolver {
     cache: Arc<Mutex<Option<CachedStatus>>>,
-    order: AddressOrder,
 }
 
 impl Resolver for SystemResolver {
     async fn look_up(&self, name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        let mut resolved =
-            tokio::net::lookup_host((name, port)).await.map(Iterator::collect::<Vec<_>>);
-        if let Ok(addresses) = &mut resolved
-            && !addresses.is_empty()
-        {
-            self.order.sort(addresses, SocketAddr::ip);
+        let resolved = tokio::net::lookup_host((name, port)).await.map(Iterator::collect::<Vec<_>>);
+        if resolved.as_ref().is_ok_and(|ips| !ips.is_empty()) {
             return resolved;
         }
 
@@ -54,11 +48,6 @@ impl Resolver for SystemResolver {
 }
 
 impl SystemResolver {
-    #[must_use]
-    pub fn new(order: AddressOrder) -> Self {
-        Self { order, ..Self::default() }
-    }
-
     async fn look_up_in_tailscale(&self, name: &str) -> Vec<IpAddr> {
         // Concurrent lookups wait here and share the result.
         let mut cache = self.cache.lock().await;

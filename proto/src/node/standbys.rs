@@ -41,7 +41,6 @@ use ringrift_wire::{Eligibility, NodeId, VoterNotice, VoterSet};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::removals::Removals;
-use super::strangers::awaits_private_address;
 use crate::election::{Election, VoterChange};
 use crate::membership::{Health, Member, Membership};
 use crate::private_ranges::is_private;
@@ -228,7 +227,7 @@ impl Standbys {
         if let Some(change) = self.readmission(voters, election, membership) {
             return Some(change);
         }
-        if let Some(change) = self.address_change(now, voters, membership) {
+        if let Some(change) = self.address_change(voters, membership) {
             return Some(change);
         }
         let has_vacancy = voters.len() < usize::from(voters.target_size.max(self.voter_count));
@@ -258,18 +257,10 @@ impl Standbys {
     }
 
     /// Returns the change that tells the other nodes a voter's current address (rule 6).
-    fn address_change(
-        &self,
-        now: Instant,
-        voters: &VoterSet,
-        membership: &Membership,
-    ) -> Option<VoterChange> {
+    fn address_change(&self, voters: &VoterSet, membership: &Membership) -> Option<VoterChange> {
         for voter in voters.voters() {
             let Some(member) = membership.member(voter.id) else { continue };
             let Some(address) = member.address() else { continue };
-            if !self.has_key && awaits_private_address(now, member, address) {
-                continue;
-            }
             let to = transport_choice::advertised_address(address);
             if to != voter.address && !member.has_moved() && self.may_invite(voter.id, membership) {
                 return Some(VoterChange::Move { id: voter.id, to });

@@ -20,18 +20,12 @@
 //! | bootstrap | private ones: each voter's first IP address, and for `setup` and `check` also any address of one voter's host name | with a key, `allow_public_plaintext` or `voters init` | the daemon's `config::exposure` and `startup::exposure` |
 
 use core::net::{IpAddr, SocketAddr};
-use core::time::Duration;
-use ringrift_wire::{Message, VoterSetReply};
 use std::collections::BTreeSet;
 
 use super::Node;
-use crate::membership::{Health, Member, Sender};
+use crate::membership::Member;
 use crate::private_ranges::is_private;
-use crate::time::Instant;
 use crate::transport_choice::is_stream_address;
-
-/// How long a member has to respond at its private address, before its public one is recorded.
-const PRIVATE_ADDRESS_WAIT: Duration = Duration::from_secs(20);
 
 /// Decides whose traffic a node ignores, unless a key authenticates it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,23 +58,6 @@ impl Node {
         SourceFilter { declared: Some(declared) }
     }
 
-    /// Returns whether a message would make this node bootstrap with the sender at a public address,
-    /// although its private one may yet work. The request is repeated if its reply is dropped.
-    pub(super) fn is_premature_reply(
-        &self,
-        now: Instant,
-        sender: Sender,
-        message: &Message,
-    ) -> bool {
-        matches!(message, Message::VoterSetReply(VoterSetReply { voters: None, .. }))
-            && self.voters.is_empty()
-            && !self.setup().has_key
-            && self
-                .membership
-                .member(sender.id)
-                .is_some_and(|member| awaits_private_address(now, member, sender.from))
-    }
-
     /// Returns whether this node advertises a private address, or is a voter at one. The two differ if
     /// a provider's `/etc/hosts` maps the machine's own name to its public address.
     fn has_private_address(&self) -> bool {
@@ -107,17 +84,6 @@ impl Node {
         let mut addresses = addresses.peekable();
         addresses.peek().is_some() && addresses.all(|address| !is_private(address.ip()))
     }
-}
-
-/// Returns whether a cluster without a key should not yet enter `address` in its voter set, because it
-/// is public and the member's preferred address is private. A node tries a silent member's addresses
-/// in turn, so it may find the member at the public one first.
-pub(super) fn awaits_private_address(now: Instant, member: &Member, address: SocketAddr) -> bool {
-    let prefers_private =
-        member.declared_addresses().next().is_some_and(|first| is_private(first.ip()));
-    let has_had_time =
-        member.health == Health::Alive && now.since(member.since) >= PRIVATE_ADDRESS_WAIT;
-    prefers_private && !has_had_time && !is_private(address.ip()) && !is_stream_address(address)
 }
 
 /// Returns the sentence that must precede any advice to admit `id` at the undeclared `address`, if

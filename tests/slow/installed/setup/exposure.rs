@@ -4,8 +4,7 @@ use std::net::Ipv4Addr;
 
 use super::machine::{Machine, stop};
 use super::{CONFIG, require_tools};
-use support::bridge::{Bridge, bridged_hosts};
-use support::harness::needs;
+use support::bridge::Bridge;
 use support::net::Net;
 
 const INSTALL: &str = "./ringrift-p2p setup --config mine.yaml";
@@ -83,71 +82,5 @@ fn existing_cluster_is_upgraded_rebuilt_and_restored() {
     for machine in [&a, &b] {
         machine.run_ok(CHECK);
         machine.run_ok("./ringrift-p2p setup");
-    }
-}
-
-/// Creates the machines a and b, whose names have a private IPv4 and a global IPv6 address.
-fn dual_stack_machines(nets: &[Net]) -> [Machine<'_>; 2] {
-    [("a", 1), ("b", 2)].map(|(name, number)| {
-        let net = &nets[number - 1];
-        net.ip(&format!("address add 2001:db8::{number}/64 dev eth0 nodad"));
-        let machine = Machine::new(name, net);
-        machine.write("/etc/hosts", "2001:db8::1 a\n10.99.0.1 a\n2001:db8::2 b\n10.99.0.2 b\n");
-        machine
-    })
-}
-
-/// Drops the private IPv4 traffic that arrives in `net`, so that its node is found over IPv6.
-const BLOCK_IPV4: &str = "add table ip cut
-    add chain ip cut input { type filter hook input priority 0; }
-    add rule ip cut input iifname eth0 drop\n";
-
-/// Waits until `machine` knows a leader, and sees both voters at their private addresses in the first
-/// version of the voter set.
-#[track_caller]
-fn wait_private_voters(machine: &Machine<'_>) {
-    for expected in ["leader", "10.99.0.1:8770", "10.99.0.2:8770", "version 1;"] {
-        machine.wait_output("./ringrift-p2p voters", expected);
-    }
-    let members = machine.run_ok("./ringrift-p2p members");
-    assert!(!members.contains("2001:db8"), "{members}");
-}
-
-#[test]
-fn dual_stack_names_found_a_private_cluster() {
-    require_tools();
-    needs(&["nft"]);
-    let (_bridge, nets) = bridged_hosts(2);
-    let machines = dual_stack_machines(&nets);
-    let start = |machine: &Machine<'_>| {
-        machine.write(CONFIG, "voters: [a, b]\n");
-        machine.start("./ringrift-p2p run")
-    };
-
-    // The voters happen to find each other at their public addresses first.
-    nets[1].nft(BLOCK_IPV4);
-    let mut nodes = machines.each_ref().map(start);
-    machines[0].wait_output("./ringrift-p2p status", "2 of 2 reachable");
-    nets[1].nft("delete table ip cut\n");
-    machines.iter().for_each(wait_private_voters);
-
-    nodes.iter_mut().for_each(stop);
-    let _nodes = machines.each_ref().map(start);
-    machines.iter().for_each(wait_private_voters);
-}
-
-#[test]
-fn dual_stack_name_moves_no_public_voter() {
-    require_tools();
-    let (_bridge, nets) = bridged_hosts(2);
-    let [a, _] = dual_stack_machines(&nets);
-
-    for settings in ["allow_public_plaintext: true", ""] {
-        a.write(CONFIG, &format!("voters: [a]\n{settings}\n"));
-        let mut node = a.start("./ringrift-p2p run");
-        a.wait_leader("a");
-        let members = a.run_ok("./ringrift-p2p members");
-        assert!(members.contains("[2001:db8::1]"), "{settings}: {members}");
-        stop(&mut node);
     }
 }
