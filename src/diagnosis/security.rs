@@ -115,7 +115,7 @@ impl Problems<'_> {
 fn public_address_remedy() -> String {
     format!(
         "Follow {ENCRYPTION_GUIDE}. If a firewall protects the port, set \
-         `allow_public_plaintext: true` instead"
+         `allow_public_plaintext: true` instead, and then restart any node that runs with --join"
     )
 }
 

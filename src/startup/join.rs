@@ -217,8 +217,8 @@ fn config_from_status(status: &StatusResponse) -> Value {
         "voters": status.voter_node_ids,
         "election": { "lease_memory": status.lease_memory },
         "membership": { "open": true },
-        // That is for the files of the other nodes to decide.
-        "allow_public_plaintext": true,
+        // If the node does not say, a warning here might be one that no file can turn off.
+        "allow_public_plaintext": status.allow_public_plaintext.unwrap_or(true),
         "hosts": hosts,
         // Otherwise clients could bypass the cluster's restrictions by connecting to this node.
         "http": status.http,
@@ -228,6 +228,15 @@ fn config_from_status(status: &StatusResponse) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn joined_node_allows_public_plaintext_only_if_its_cluster_may() {
+        for (reported, expected) in [(Some(false), false), (Some(true), true), (None, true)] {
+            let status =
+                StatusResponse { allow_public_plaintext: reported, ..StatusResponse::default() };
+            assert_eq!(config_from_status(&status)["allow_public_plaintext"], expected);
+        }
+    }
 
     #[test]
     fn key_file_is_relative_to_the_working_directory() {

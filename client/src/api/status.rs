@@ -138,6 +138,9 @@ pub struct StatusResponse {
     /// Whether nodes that are not in the configuration may join.
     #[serde(default)]
     pub admits_others: bool,
+    /// The setting of that name, which a node started with `--join` adopts; `None` from a node of 2.0.0.
+    #[serde(default)]
+    pub allow_public_plaintext: Option<bool>,
     /// The comparison with the process that this node is to replace, or `None` outside shadow mode.
     pub shadow: Option<ShadowInfo>,
     /// Problems that need an operator's attention, most severe first.

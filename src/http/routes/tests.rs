@@ -140,7 +140,7 @@ fn status_schema() {
         leader_changes int, version str, pid int, supervisor_pid int|null, work {{}}|null,
         uptime_seconds float, uptime float, timestamp str,
         cluster str, lease_length float, lease_mode =auto|=fixed, lease_reason str|null, leader_lost {{}}|null, drained bool, config_version {{}}, network {{}}, partition {{}}, vote_store {{}}, gossip {{}},
-        admits_others bool, shadow {{}}|null, problems [],
+        admits_others bool, allow_public_plaintext bool, shadow {{}}|null, problems [],
         summary {{}}|null, verdicts {{}},
         lease_memory =short|=long, lease_memory_reason str, access {{}},
         work_queue_size int, active_jobs int, selfplay_jobs int, training_jobs int, local_selfplay_jobs int, swim_raft {{}}, gossip_metrics {{}}"

@@ -106,6 +106,7 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
             ..info.keys.load().public.clone()
         },
         admits_others: info.config.membership.open || info.config.gossip.key_file.is_some(),
+        allow_public_plaintext: Some(info.config.allow_public_plaintext),
         shadow: info
             .shadow
             .as_ref()
