@@ -1,4 +1,4 @@
-//! Join tokens, which authorize the [exchange](super::join) that admits a machine.
+//! Join tokens, which authorize the exchange in `join` that admits a machine.
 //!
 //! A token is `ADDRESS[,ADDRESS]/SECRET`. The secret is derived from the first gossip key and the
 //! minute at which it expires, so every node can verify it and none has to store it.

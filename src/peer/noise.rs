@@ -11,7 +11,7 @@
 //!
 //! A responder rejects an unauthenticated peer before any Diffie-Hellman operation. The first
 //! message can be replayed and lacks forward secrecy, so its payload holds no secret: only routing
-//! information and a counter, or a machine's request to [join](super::join).
+//! information and a counter, or a machine's request to join.
 
 use ringrift_wire::Key;
 use snow::{Builder, Error, HandshakeState, TransportState};
