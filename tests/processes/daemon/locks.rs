@@ -107,7 +107,8 @@ fn one_holder_across_kills_and_freezes() {
 fn once_runs_on_exactly_one_machine() {
     let fixture = Fixture::started(3, Timing::LONG);
     // A job's leftover processes do not cause a rerun.
-    let jobs = [("plain", ""), ("child", "sleep 1 &"), ("daemon", "setsid sleep 600 &")];
+    let jobs =
+        [("plain", ""), ("child", "sleep 1 &"), ("daemon", "setsid sleep 600 2>/dev/null &")];
     let start = |name, job, node| {
         let mut command = fixture.command(node, &["once", "--grace", "200ms", name], job);
         command
