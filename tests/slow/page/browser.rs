@@ -17,6 +17,11 @@ const START_COMMAND: &str = "exec chromium-headless-shell --no-sandbox --disable
     --accept-lang=en --hide-scrollbars --no-first-run --host-resolver-rules='MAP evil.example 127.0.0.1, MAP nickname 127.0.0.1' \
     --user-data-dir=\"$1\" --remote-debugging-pipe about:blank 3<&0 4>&1 >/dev/null 2>&1";
 
+/// Succeeds once the host's links are up and its addresses are final. Chromium aborts its requests at
+/// each such change, and a link-local address takes up to two seconds.
+const IS_NETWORK_SETTLED: &str =
+    "! ip -o link show type veth | grep -v 'state UP' && ! ip -6 address show tentative | grep .";
+
 /// A browser with one tab. It is killed on drop.
 pub struct Browser {
     child: Child,
@@ -35,6 +40,11 @@ struct Connection {
 impl Browser {
     /// Starts a browser in `net`, with its profile in `dir`.
     pub fn start(net: &Net, dir: &Path) -> Self {
+        wait_for("the network to settle", || {
+            let check = net.command("bash").args(["-c", IS_NETWORK_SETTLED]).output();
+            check.expect("failed to run bash").status.success().then_some(())
+        });
+
         let mut command = net.command("bash");
         command.args(["-c", START_COMMAND, "bash"]).arg(dir.join("browser"));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
