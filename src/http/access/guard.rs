@@ -96,7 +96,7 @@ impl PostPolicy {
     }
 }
 
-/// Returns why [`admit_post`] would reject the commands of the web page, whoever sends them. `Origin`
+/// Returns why [`admit_post`] would reject the commands of the web page, from any caller. `Origin`
 /// and `Sec-Fetch-Site` do not count, because on this request they describe only where the user
 /// navigated from.
 pub(in crate::http) fn post_obstacle(

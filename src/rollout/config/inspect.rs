@@ -19,7 +19,7 @@ use crate::rollout::machine::{Error, Machine};
 /// How long a node may take to notice that its configuration or its key file has changed.
 pub(super) const FILE_WATCH_DELAY: Duration = Duration::from_secs(6);
 
-/// How far a machine is on the way to the new file.
+/// The progress of a machine towards the new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     /// It has the same file as the others, or has only missed a rollout.
