@@ -103,13 +103,19 @@ fn drop_replies(scene: &Scene, node: usize) {
     scene.cluster.net(node).nft(&format!("add rule inet cut input {from_leader} drop"));
 }
 
+/// Like [`drop_replies`], but also drops TCP, to which the node would fall back within a second.
+fn drop_all_from_leader(scene: &Scene, node: usize) {
+    let links = Links::full_mesh(scene.cluster.len());
+    scene.network.set(&links.except(|receiver, sender| receiver == node && sender == scene.leader));
+}
+
 #[test]
 fn refusal_after_a_lost_reply_does_not_deny_the_change() {
     let scene = Scene::settled(3, Timing::LONG);
     let Scene { cluster, leader, .. } = &scene;
     let [admin, _] = scene.others();
     tcp_client(cluster, admin).run_job("report", 0);
-    drop_replies(&scene, admin);
+    drop_all_from_leader(&scene, admin);
 
     let mut client = tcp_client(cluster, admin);
     client.send("POST", "/jobs", "", r#"{"forget": "report"}"#);
@@ -121,7 +127,7 @@ fn refusal_after_a_lost_reply_does_not_deny_the_change() {
     assert_eq!((status, &refusal["started"]), (409, &json!(true)), "{refusal}");
     assert!(!refusal.to_string().contains("nothing has changed"), "{refusal}");
 
-    drop_replies(&scene, admin);
+    drop_all_from_leader(&scene, admin);
     client.send("POST", "/locks/db", "", r#"{"move_to": "x", "timeout_seconds": 30}"#);
     // The first reply is certainly lost once a later request has timed out.
     assert_eq!(cluster.request(admin, "POST", "/locks/other").map(|reply| reply.status), Some(503));
