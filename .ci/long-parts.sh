@@ -7,12 +7,8 @@ soak_seconds=${SOAK_SECONDS:-3600}
 part_supply_chain() {
   conda_install cargo-deny cargo-deny
   run_tests cargo deny check licenses bans sources
-  # If the advisory database is unreachable, report that and skip only this check.
-  if cargo deny fetch db; then
-    run_tests cargo deny check advisories
-  else
-    say 'cannot fetch the advisory database: NOT CHECKED for known vulnerabilities'
-  fi
+  # This downloads the advisory database from GitHub.
+  run_tests cargo deny check advisories
 }
 
 # Builds each crate from its package.

@@ -24,7 +24,7 @@ run_tests() {
   log=$(mktemp -p "$steps_dir")
   run "$@" 2>&1 | tee "$log" || echo "$*" >>"$steps_dir/failures"
   grep -E '^test .* FAILED$' "$log" >>"$steps_dir/failures" || true
-  if grep -e 'ignored (needs ' -e '^not run: needs ' "$log"; then
+  if grep -e 'ignored (needs ' -e '^not run: ' "$log"; then
     echo "$*: skipped tests because of missing prerequisites" >>"$steps_dir/failures"
   fi
 }
