@@ -17,7 +17,7 @@ env:
   CARGO_INCREMENTAL: "0"
   # The minimum supported version. Pinning it also keeps new lints from failing unrelated changes.
   # release.yml must name the same version.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   lint:

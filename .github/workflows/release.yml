@@ -9,7 +9,7 @@ permissions:
 
 env:
   # The compiler that ci.yml tests with.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   build:

@@ -402,6 +402,14 @@ mod tests {
         assert!(pairs(&read("# only a comment\n").unwrap()).is_empty());
     }
 
+    /// The YAML specification forbids these, but released nodes accept them.
+    #[test]
+    fn lenient_syntax_keeps_parsing() {
+        for text in ["labels: {python: >=3.8}\n", "command:\n  - 'echo a\n  b'\n"] {
+            assert_eq!(pairs(&read(text).unwrap()).len(), 1, "{text}");
+        }
+    }
+
     #[test]
     fn syntax_error_has_position() {
         let errors = read("a: 1\nb: [1, 2\nc: 3\n").unwrap_err();

@@ -49,7 +49,7 @@ impl Proxy {
     /// # Errors
     /// Fails if the URL is invalid, has an unsupported scheme, or has no port.
     pub fn new(proxy: &str, no_proxy: &str) -> Result<Self, String> {
-        let matcher = Matcher::builder().all(proxy).build();
+        let matcher = Matcher::builder().all(proxy).build_lossy();
         // Any host will do, because this matcher has no exemptions.
         let example = Uri::from_static("http://a.example/");
         let parsed = matcher.intercept(&example).ok_or_else(|| invalid_proxy("not a valid URL"))?;
@@ -61,7 +61,7 @@ impl Proxy {
         }
 
         Ok(Self {
-            matcher: Matcher::builder().all(proxy).no(no_proxy).build(),
+            matcher: Matcher::builder().all(proxy).no(no_proxy).build_lossy(),
             is_inherited: false,
         })
     }

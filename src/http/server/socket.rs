@@ -93,7 +93,8 @@ impl Socket {
     /// (`SO_PEERGROUPS`). The list is empty before Linux 4.13.
     pub(in crate::http) fn peer_groups(&self) -> Vec<u32> {
         let Self::Unix(stream) = self else { return Vec::new() };
-        let groups = zocket::peer_credentials(&**stream).ok().and_then(|peer| peer.groups);
+        let credentials = zocket::Socket::new(&**stream).peer_credentials();
+        let groups = credentials.ok().and_then(|peer| peer.groups);
         groups.into_iter().flatten().map(zocket::Gid::as_raw).collect()
     }
 
