@@ -3,7 +3,6 @@
 //! All of this runs in `lock` rather than in the watchdog, which regards each of its descendants as
 //! part of the command.
 
-use core::convert::Infallible;
 use core::pin::pin;
 use core::time::Duration;
 use ringrift_client::session::{CandidateReport, Condition, Config, Grant, Session};
@@ -34,8 +33,8 @@ pub(super) struct Driver<'a> {
     candidate: Candidate,
     timer: Timer,
     check: Option<&'a ServiceCheck>,
-    checks: Task<'a, Infallible>,
-    probes: Task<'a, Infallible>,
+    checks: Task<'a, !>,
+    probes: Task<'a, !>,
     /// Carries the results of `checks` and `probes` to `results`.
     publisher: mpsc::UnboundedSender<Event>,
     results: mpsc::UnboundedReceiver<Event>,
@@ -153,8 +152,8 @@ impl<'a> Driver<'a> {
             Some(event) = self.results.recv() => event,
             () = self.addresses.changed() => Event::AddressProblem(self.addresses.problem()),
             event = self.claim.finished() => event.unwrap_or(Event::Tick),
-            never = self.checks.finished() => match never {},
-            never = self.probes.finished() => match never {},
+            never = self.checks.finished() => never,
+            never = self.probes.finished() => never,
         };
         self.handle(event);
     }

@@ -1,7 +1,6 @@
 //! Observes a service's addresses: whether this machine could hold them, and whether it reaches
 //! them on the holder.
 
-use core::convert::Infallible;
 use core::future::pending;
 use core::net::IpAddr;
 use core::time::Duration;
@@ -102,7 +101,7 @@ async fn already_assigned(ip: IpAddr, node: &str) -> Failure {
 }
 
 /// Probes an address until this future is dropped, and passes on whether each probe was missed.
-pub(super) async fn probe(ip: IpAddr, mut publish: impl FnMut(bool)) -> Infallible {
+pub(super) async fn probe(ip: IpAddr, mut publish: impl FnMut(bool)) -> ! {
     let mut rng = Rng::new(random_u64().unwrap_or_default());
     loop {
         let interval = sleep(REACH_INTERVAL + rng.duration_below(REACH_JITTER));

@@ -3,7 +3,6 @@
 //! While a waiting holder cannot reach its node, it looks the address up again. It moves only to a node
 //! with the same name and cluster, because the same lock name means another lock anywhere else.
 
-use core::convert::Infallible;
 use core::fmt;
 use core::time::Duration;
 use ringrift_client::session::{Config, Session, Waiting};
@@ -107,7 +106,7 @@ impl NodeTracker {
     }
 
     /// Learns who the node is, and finds it again whenever it is unreachable. Poll this beside the work.
-    pub(super) async fn track(&self) -> Infallible {
+    pub(super) async fn track(&self) -> ! {
         let mut contact = self.subscribe();
         let _ = contact.wait_for(|&contact| contact != Contact::Untracked).await;
 

@@ -3,7 +3,6 @@
 //! Notifications are queued, so the holder never waits for one.
 
 use core::cell::{Cell, OnceCell};
-use core::convert::Infallible;
 use core::future::pending;
 use core::pin::pin;
 use core::time::Duration;
@@ -107,7 +106,7 @@ impl<'a> Notifier<'a> {
         let result = tokio::select! {
             biased;
             result = work => result,
-            never = &mut deliveries => match never {},
+            never = &mut deliveries => never,
         };
 
         for (remaining, time_limit) in [(1, BACKLOG_TIME_LIMIT), (0, LAST_TIME_LIMIT)] {
@@ -115,7 +114,7 @@ impl<'a> Notifier<'a> {
             let is_done = tokio::select! {
                 biased;
                 done = timeout(time_limit, queue.wait_for(|queue| queue.len() <= remaining)) => done.is_ok(),
-                never = &mut deliveries => match never {},
+                never = &mut deliveries => never,
             };
             if !is_done {
                 warn!(target: log_targets::NOTIFY, lock = %self.config.name, "killing a notification in order to exit");
@@ -130,8 +129,8 @@ impl<'a> Notifier<'a> {
     }
 
     /// Runs the queued notifications in order. Dropping the future kills the running one.
-    async fn deliver(&self) -> Infallible {
-        let Some(code) = self.code else { return pending().await };
+    async fn deliver(&self) -> ! {
+        let Some(code) = self.code else { pending().await };
         let lock = self.config.name.as_str();
         let mut queue = self.queue.subscribe();
 

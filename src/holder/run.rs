@@ -71,8 +71,8 @@ pub fn run(config: &Config, options: &Options) -> Result<Exit, Failure> {
         };
         tokio::select! {
             result = work => result,
-            never = node.track() => match never {},
-            never = short_ttl::warn(config) => match never {},
+            never = node.track() => never,
+            never = short_ttl::warn(config) => never,
         }
     })?
 }

@@ -1,7 +1,6 @@
 //! Warns if an explicit TTL cannot outlast the leader's lease, during which a lost leader is not
 //! replaced and no lock is renewed.
 
-use core::convert::Infallible;
 use core::future::pending;
 use core::time::Duration;
 use ringrift_client::session::Config;
@@ -28,7 +27,7 @@ struct Status {
 ///
 /// Cron mails any output, so the warning goes only to a terminal, to the journal, or to the log that
 /// a service writes anyway.
-pub(super) async fn warn(config: &Config) -> Infallible {
+pub(super) async fn warn(config: &Config) -> ! {
     if let Some(ttl) = config.ttl
         && config.job.is_none()
         && (config.service.is_some() || !is_stderr_mailed())

@@ -1,7 +1,6 @@
 //! HTTP responses as plain values, which can be tested without a connection, and their conversion
 //! to hyper's types.
 
-use core::convert::Infallible;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use http_body_util::{Either, Full};
@@ -93,12 +92,12 @@ impl Stream {
 
 impl Body for Stream {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         self.0.poll_recv(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
     }
 }

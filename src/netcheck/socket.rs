@@ -7,7 +7,6 @@
 //! 2. State about unauthenticated peers is limited to [`MAX_PEERS`] entries of [`MAX_PROBES`]
 //!    probes each.
 
-use core::convert::Infallible;
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use http_body_util::Full;
@@ -192,7 +191,7 @@ pub(super) async fn serve_http(listener: TcpListener, prober: Arc<Prober>, confi
         let config = Arc::clone(&config);
         let service = service_fn(move |request: Request<Incoming>| {
             let response = respond(request.uri().path(), &prober, &config);
-            async move { Ok::<_, Infallible>(response) }
+            async move { Ok::<_, !>(response) }
         });
 
         tokio::spawn(async move {

@@ -4,7 +4,6 @@
 //! only the leader or the lock's holder runs is expected to fail elsewhere.
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use core::convert::Infallible;
 use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_proto::time::Instant;
@@ -104,7 +103,7 @@ impl ServiceCheck {
         lock: &str,
         start_period: Duration,
         mut publish: impl FnMut(Result<(), RunError>),
-    ) -> Infallible {
+    ) -> ! {
         let Self { probe, interval, keeps_descendants } = self;
         let schedule = Schedule { interval: *interval, rise: SERVICE_RISE, fall: SERVICE_FALL };
         let start_period_end = SystemClock.now() + start_period;
@@ -253,7 +252,7 @@ async fn repeat<T>(
     period: Duration,
     check: impl AsyncFn() -> T,
     mut on_result: impl FnMut(Instant, T),
-) -> Infallible {
+) -> ! {
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

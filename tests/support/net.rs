@@ -7,7 +7,6 @@ use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::process::{Pid, Signal, geteuid, kill_process, set_parent_process_death_signal};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
 use socket2::{Domain, Protocol, Socket, Type};
-use std::convert::Infallible;
 use std::env;
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -227,7 +226,7 @@ pub fn exec_if_requested() {
     }
     let mut next = || args.next().expect("expected an argument from Net::command");
     let (namespace, hosts, program) = (next(), next(), next());
-    let exec = || -> io::Result<Infallible> {
+    let exec = || -> io::Result<!> {
         enter(&File::open(namespace)?)?;
         keep_mounts_private()?;
         mount_bind(&hosts, "/etc/hosts")?;

@@ -1,6 +1,5 @@
 //! Serves one connection: enforces its limits, authorizes each request and calls the handler.
 
-use core::convert::Infallible;
 use core::net::{Ipv4Addr, SocketAddr};
 use core::pin::pin;
 use core::time::Duration;
@@ -71,7 +70,7 @@ pub(super) async fn serve(
         client.made_progress();
         let server = Arc::clone(&server);
         let client = Arc::clone(&client);
-        async move { Ok::<_, Infallible>(server.respond(request, client).await) }
+        async move { Ok::<_, !>(server.respond(request, client).await) }
     });
 
     let connection = http1::Builder::new()

@@ -1,7 +1,6 @@
 //! Commands and reads that nodes forward to each other. [`crate::peer`] carries and authenticates
 //! them.
 
-use core::convert::Infallible;
 use hyper::body::Incoming as Body;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -104,7 +103,7 @@ impl Server {
             let response =
                 self.respond_to_node(is_command, machine, &revocation, &slot, request).await;
             slot.set_idle();
-            Ok::<Response<Payload>, Infallible>(response.unwrap_or_else(|error| error).into())
+            Ok::<Response<Payload>, !>(response.unwrap_or_else(|error| error).into())
         });
 
         let channel = TokioIo::new(incoming.accept().await?);
