@@ -905,9 +905,7 @@ fn mutation_unstored_voter_set_counts() {
 #[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_two_voters_added_at_once() {
     let mut model = ChangeModel::new(5, ABC).with_candidates(&[0, 2]).changing(&[]);
-    for process in 2..5 {
-        model.initial_sets[process] = (ABCDE.to_vec(), 2);
-    }
+    model.initial_sets[2..5].fill((ABCDE.to_vec(), 2));
     assert_violation("two voters added at once", model.elected(2, &[3, 4]), 7);
 }
 

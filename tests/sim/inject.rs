@@ -674,7 +674,7 @@ impl World {
         } else {
             CoveragePoint::MajoritySurvived
         });
-        self.checkers.liveness = Some(liveness).filter(|_| !is_lost);
+        self.checkers.liveness = (!is_lost).then_some(liveness);
         healed
     }
 }

@@ -8,8 +8,6 @@
 //! Tests wait for conditions rather than for fixed durations, so a slow machine usually only makes
 //! them slower. On saturated CPUs the nodes' own timeouts expire, which the [`harness`] prevents.
 
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-
 pub mod address_log;
 mod admission;
 pub mod bridge;

@@ -466,10 +466,10 @@ fn wrong_lists_of_other_voters_neither_cause_nor_hide_stranding() {
 fn typo_beyond_the_tailscale_range_is_reported() {
     let typo = SocketAddr::from(([100, 46, 0, 2], 8770));
     let mut mesh = Mesh::new(0);
-    for host in 0..HOSTS {
-        let mut lists = mesh.monitors[host].lists.configured.clone();
+    for (host, monitor) in mesh.monitors.iter_mut().enumerate() {
+        let mut lists = monitor.lists.configured.clone();
         lists.insert(id(2), vec![typo, address(2, PUBLIC)]);
-        mesh.monitors[host] = PathMonitor::new(id(host), lists);
+        *monitor = PathMonitor::new(id(host), lists);
     }
 
     mesh.run(15);

@@ -201,8 +201,8 @@ fn duplicate_never_causes_two_leaders_under_faults() {
                 }
             }
             let paused = rng.below(8) as usize;
-            for voter in 0..5 {
-                net.processes[voter].stopped = voter == paused;
+            for (voter, process) in net.processes[..5].iter_mut().enumerate() {
+                process.stopped = voter == paused;
             }
             net.run(SECOND * (1 + rng.below(9) as u32));
             rounds_with_leader += net.leaders().len();

@@ -32,7 +32,9 @@ fn observers_learn_of_failover_within_two_probe_rounds() {
     while net.now.since(killed_at) < SECOND * 12 {
         net.run(MILLISECOND * 50);
         let since = net.now.since(killed_at);
-        elected_at = elected_at.or(Some(net.now).filter(|_| !net.leaders().is_empty()));
+        if !net.leaders().is_empty() {
+            elected_at.get_or_insert(net.now);
+        }
         for observer in 5..45 {
             let seen = net.leader_seen_by(observer);
             let stale = seen == Some(name) && since > LEASE + MILLISECOND * 3;
