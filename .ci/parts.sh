@@ -40,7 +40,7 @@ part_lint() {
   # pinned because new releases add rules.
   need python_venv
   run python3 -m venv --clear target/python
-  run target/python/bin/pip install --quiet ruff==0.17.8 mypy==2.5.0 ansible-lint==26.11.0 ansible-core==2.19.15 .
+  run target/python/bin/pip install --quiet ruff==0.17.9 mypy==2.5.0 ansible-lint==27.1.0 ansible-core==2.22.1 .
   run target/python/bin/ruff check
   run target/python/bin/ruff format --check
   run target/python/bin/mypy --package ringrift_client

@@ -56,10 +56,9 @@ provide_go() {
   fi
 }
 
+# This also updates an installed nightly, which may be older than the workspace's `rust-version`.
 provide_miri() {
-  cargo +nightly miri --version >/dev/null 2>&1 && return
-  rustup run nightly true 2>/dev/null || run rustup toolchain install nightly --profile minimal
-  run rustup component add --toolchain nightly miri rust-src
+  run rustup toolchain install nightly --no-self-update --profile minimal --component miri,rust-src
 }
 
 provide_tailnet_binaries() {
