@@ -74,7 +74,8 @@ part_recipes() {
   # These boot machines again and again. That load comes too late for the harness to hold other tests back.
   run_tests cargo test --test slow failed_commands -- --ignored
 
-  # Debian does not package Ray, whose start times out on busy CPUs.
+  # Debian does not package Ray, whose start times out on busy CPUs. It has no build for Python 3.15, so
+  # .python-version names 3.14.
   run python3 -m venv target/ray
   run target/ray/bin/pip install --quiet ray
   run_tests env PATH="$PWD/target/ray/bin:$PATH" cargo test --test slow recipes::ray:: -- --ignored
