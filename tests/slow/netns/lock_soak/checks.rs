@@ -102,8 +102,7 @@ fn check_occasion(history: &History, clients: &[&Client], violations: &mut Vec<S
     if is_undisturbed(history, clients) && clients.iter().all(|client| client.finished.is_none()) {
         report("an occasion did not run although nothing disturbed it");
     }
-    if reruns(clients)
-        .any(|(finished_run, rerun_at)| !could_not_report(history, finished_run, rerun_at))
+    if reruns(clients).any(|(finished_run, rerun)| !could_not_report(history, finished_run, rerun))
     {
         report("a finished occasion ran again although its runner could report");
     }
@@ -121,32 +120,42 @@ fn is_undisturbed(history: &History, clients: &[&Client]) -> bool {
     })
 }
 
-/// Returns each run that finished, paired with the start of each later run.
-fn reruns<'a>(clients: &'a [&'a Client]) -> impl Iterator<Item = (&'a Client, f64)> {
+/// Returns each run that finished, paired with each later run.
+fn reruns<'a>(clients: &'a [&'a Client]) -> impl Iterator<Item = (&'a Client, &'a Client)> {
     clients.iter().filter(|client| client.finished.is_some()).flat_map(move |&finished_run| {
-        let is_later = move |start: &Start| {
+        let is_later = move |start: Start| {
             finished_run.start.is_some_and(|own_start| own_start.token < start.token)
         };
-        let later = clients.iter().filter_map(|client| client.start).filter(is_later);
-        later.map(move |start| (finished_run, start.at))
+        let later = clients.iter().filter(move |client| client.start.is_some_and(is_later));
+        later.map(move |&rerun| (finished_run, rerun))
     })
 }
 
-/// Returns whether something happened to `runner` or to its own machine between the end of its
-/// command and its report.
-fn could_not_report(history: &History, runner: &Client, rerun_at: f64) -> bool {
-    let Some(finished) = runner.finished else { return false };
+/// Returns whether something happened to `runner`, or cut its machine off from the leader, between
+/// the end of its command and its report.
+fn could_not_report(history: &History, runner: &Client, rerun: &Client) -> bool {
+    let (Some(finished), Some(restart)) = (runner.finished, rerun.start) else { return false };
     // `once` exits as soon as its report is committed.
     let exited = runner.exit.as_ref().map_or(f64::INFINITY, |exit| exit.at);
-    let reporting = finished..exited.min(rerun_at).max(finished + SKEW_SECS);
-    let is_cut_off = |Outage { machine, period }: &Outage| {
+    let reporting = finished..exited.min(restart.at).max(finished + SKEW_SECS);
+    let is_cut_off = |Outage { machine, period, .. }: &Outage| {
         *machine == runner.machine
             && overlap(&(period.start..period.end + RECOVERY_SECS), &reporting)
+    };
+    // An isolated leader leads until its lease ends. An explicit TTL can expire before that, and the
+    // lock then goes to a waiter on the leader's own machine.
+    let expired_at_leader = |Outage { machine, period, hit_leader }: &Outage| {
+        *hit_leader
+            && *machine == rerun.machine
+            && !runner.has_default_ttl
+            && period.end - period.start >= runner.max_outage_secs
+            && overlap(period, &reporting)
     };
     // The watchdog reports for a suspended `once`, unless it had already begun to stop the command.
     let was_stopped = runner.has_lost_lock()
         && runner.frozen.as_ref().is_some_and(|period| overlap(period, &reporting));
     history.outages.iter().any(is_cut_off)
+        || history.outages.iter().any(expired_at_leader)
         || runner.killed.is_some_and(|at| at <= reporting.end)
         || was_stopped
 }
@@ -282,11 +291,32 @@ fn only_runner_outage_excuses_rerun() {
         };
         let mut history = History::default();
         history.clients = vec![run(0, 10.0), run(1, 20.0)];
-        history.outages = vec![Outage { machine, period }];
+        history.outages = vec![Outage { machine, period, hit_leader: false }];
         violations(&history).is_empty()
     };
     assert!(is_excused(0, 10.5..19.0));
     assert!(!is_excused(1, 10.5..19.0), "another machine's outage");
     assert!(!is_excused(0, 13.0..19.0), "an outage after the report");
     assert!(!is_excused(0, 1.0..5.0), "an outage before the run");
+}
+
+#[test]
+fn leader_outage_excuses_rerun_only_beyond_an_explicit_ttl() {
+    let is_excused = |leader: usize, period: Range<f64>, has_default_ttl: bool| {
+        let run = |machine: usize, at: f64| Client {
+            machine,
+            has_default_ttl,
+            max_outage_secs: 2.8,
+            start: Some(Start { at, token: machine as u64 }),
+            finished: Some(at + 1.0),
+            ..Client::default()
+        };
+        let mut history = History::default();
+        history.outages = vec![Outage { machine: leader, period, hit_leader: true }];
+        could_not_report(&history, &run(0, 10.0), &run(1, 20.0))
+    };
+    assert!(is_excused(1, 10.5..19.0, false));
+    assert!(!is_excused(1, 10.5..19.0, true), "the default TTL");
+    assert!(!is_excused(1, 10.5..12.0, false), "an outage within the TTL");
+    assert!(!is_excused(2, 10.5..19.0, false), "a rerun that the leader could not hear");
 }

@@ -250,9 +250,10 @@ impl Soak {
             let frozen = &mut self.history.clients[id].frozen;
             *frozen = frozen.take().map(|period| period.start..now());
         }
-        let outages = round.outages.into_iter();
-        let outages = outages.map(|(machine, since)| Outage { machine, period: since..now() });
-        self.history.outages.extend(outages);
+        for (machine, since) in round.outages {
+            let hit_leader = machine == round.leader;
+            self.history.outages.push(Outage { machine, period: since..now(), hit_leader });
+        }
     }
 
     /// Picks an unaffected machine, preferring the leader and machines that are running commands.
@@ -392,7 +393,7 @@ impl Soak {
             self.await_node_exit(machine);
             self.machines.leases[machine] = new;
             self.machines.start_node(machine);
-            self.history.outages.push(Outage { machine, period: since..now() });
+            self.history.outages.push(Outage { machine, period: since..now(), hit_leader: false });
             self.leader();
         }
         format!("{old} to {new}")

@@ -103,6 +103,8 @@ impl Client {
 pub struct Outage {
     pub machine: usize,
     pub period: Range<f64>,
+    /// Whether the fault hit the leader, and gave it no chance to hand over.
+    pub hit_leader: bool,
 }
 
 /// The time from a fault until all machines agreed on a leader again.
