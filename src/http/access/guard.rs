@@ -22,9 +22,10 @@
 //! `Accept-Language`, which every desktop browser sends and no page can suppress. Other clients
 //! (Prometheus, load balancers, curl) do not send that header and may use any host name.
 //!
-//! `fetch` in Node.js does send it, and a page can imitate its value. But Node.js also sends
-//! `Sec-Fetch-Mode` without `Sec-Fetch-Site`. Browsers send both or neither with a request whose
-//! response the page can read, and no page can set a `Sec-` header.
+//! `fetch` in Node.js does send it, and a page can imitate its value. Only `Sec-Fetch-Mode` without
+//! `Sec-Fetch-Site` tells them apart: browsers send both or neither with a request whose response
+//! the page can read, and no page can set a `Sec-` header. Node.js 20 sends that header by itself,
+//! whereas under Node.js 26 the program must add it.
 
 use core::net::{IpAddr, SocketAddr};
 use hyper::header::{self, HeaderName, HeaderValue};
@@ -151,7 +152,8 @@ pub(in crate::http) fn admit_get(parts: &Parts, info: &NodeInfo) -> Result<(), H
     {
         return Err(forbidden(
             "browsers must address this node by IP address or by a configured host name; \
-             a proxy must set the Host header accordingly",
+             a proxy must set the Host header accordingly, and fetch in Node.js can send \
+             `Sec-Fetch-Mode: cors` instead",
         ));
     }
     Ok(())
@@ -162,9 +164,14 @@ fn is_trusted_host(host: Option<&Authority>, info: &NodeInfo) -> bool {
     let Some(host) = host else { return false };
     match parse_ip_literal(host) {
         Ok(_) => true,
-        // A name without a dot is local to the network, so no Internet site can have it.
-        Err(name) => !name.contains('.') || info.is_configured_name(name),
+        Err(name) => is_private_name(name) || info.is_configured_name(name),
     }
+}
+
+/// Returns whether no Internet site can have `name`, because it has no dot, or is in the top-level
+/// domain that is reserved for private networks.
+fn is_private_name(name: &str) -> bool {
+    name.rsplit_once('.').is_none_or(|(_, top_level)| top_level.eq_ignore_ascii_case("internal"))
 }
 
 fn is_allowed_site(site: &HeaderValue) -> bool {

@@ -30,6 +30,9 @@ fn browsers_must_use_known_host_name() {
     for path in ["/", "/status", "/members", "/election/status", "/leader", "/events", "/metrics"] {
         assert_eq!(status_of(path, "evil.example:8770", browser_headers), "403", "{path}");
     }
+    for host in ["internal.evil.example", "db.internal.example", "evil.notinternal"] {
+        assert_eq!(status_of("/status", host, browser_headers), "403", "a browser at {host}");
+    }
     // A page can set the language like Node.js, but it cannot set or remove `Sec-` headers.
     let fetch_metadata = "Sec-Fetch-Mode: cors\r\nSec-Fetch-Site: same-origin\r\n";
     for metadata in ["", fetch_metadata] {
@@ -37,7 +40,9 @@ fn browsers_must_use_known_host_name() {
         assert_eq!(status_of("/status", "evil.example:8770", &headers), "403", "{headers}");
     }
     let node_address = cluster.http(0).to_string();
-    for host in [node_address.as_str(), "localhost:8770", NAMES[0], NAMES[2], "10.9.8.7"] {
+    for host in
+        [node_address.as_str(), "localhost:8770", NAMES[0], NAMES[2], "10.9.8.7", "db.internal"]
+    {
         assert_eq!(status_of("/status", host, browser_headers), "200", "a browser at {host}");
     }
     for host in ["node-1.internal.example:8770", "health.check"] {

@@ -70,18 +70,20 @@ fn haproxy_default_check_follows_leadership() {
 fn node_js_fetches_by_host_name() {
     needs(&["node"]);
     let (_cluster, outsider, _network) = leader_and_outsider();
-    fs::write(outsider.hosts(), "198.51.100.1 host.docker.internal\n").unwrap();
+    fs::write(outsider.hosts(), "198.51.100.1 host.docker.internal db.example\n").unwrap();
     let script = format!(
         "const url = 'http://host.docker.internal:{PORT}';
          const headers = {{ authorization: 'Bearer {READ_TOKEN}' }};
          (async () => console.log(
              (await fetch(url + '/leader')).status,
              (await fetch(url + '/status')).status,
-             (await (await fetch(url + '/status', {{ headers }})).json()).node_id))()"
+             (await (await fetch(url + '/status', {{ headers }})).json()).node_id,
+             (await fetch('http://db.example:{PORT}/leader', {{
+                 headers: {{'Sec-Fetch-Mode': 'cors'}} }})).status))()"
     );
     let output = outsider.command("node").args(["-e", &script]).output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(stdout.trim(), format!("200 401 {}", NAMES[0]), "{output:?}");
+    assert_eq!(stdout.trim(), format!("200 401 {} 200", NAMES[0]), "{output:?}");
 }
 
 #[test]
