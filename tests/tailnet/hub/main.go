@@ -100,7 +100,7 @@ func serveRelay(ip string) *tailcfg.DERPMap {
 	}
 	return &tailcfg.DERPMap{
 		OmitDefaultRegions: true,
-		Regions: map[int]*tailcfg.DERPRegion{
+		Regions: map[tailcfg.DERPRegionID]*tailcfg.DERPRegion{
 			1: {RegionID: 1, RegionCode: "test", Nodes: []*tailcfg.DERPNode{node}},
 		},
 	}
