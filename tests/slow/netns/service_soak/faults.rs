@@ -144,6 +144,10 @@ impl Soak {
             self.repair(&round);
             self.settle();
         }
+
+        // Warnings are delayed, so the last fault can still raise one until the voters have
+        // reported that they reach each other again.
+        self.run_until("a successor for every service", |soak| soak.machines.failover_ready());
         self.run_until("the warnings to clear", |soak| {
             soak.machines.service_warning().is_none().then_some(())
         });

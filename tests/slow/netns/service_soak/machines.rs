@@ -247,6 +247,15 @@ impl Machines {
         SERVICE_NAMES.into_iter().map(ttl).collect()
     }
 
+    /// Returns `Some` once the leader names a successor for every service.
+    pub fn failover_ready(&self) -> Option<()> {
+        let (leader, _) = self.cluster.agreed(&Vec::from_iter(0..MACHINES))?;
+        let response = self.cluster.request(leader, "GET", "/locks")?;
+        let table: Value = serde_json::from_str(&response.body).ok()?;
+        let services = table["services"].as_array()?;
+        services.iter().all(|service| service["successor"].is_string()).then_some(())
+    }
+
     /// Returns a problem with a service that any node reports.
     pub fn service_warning(&self) -> Option<Value> {
         let statuses = (0..MACHINES).filter_map(|machine| self.cluster.try_status(machine));
