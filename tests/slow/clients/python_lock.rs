@@ -321,17 +321,16 @@ fn documented_example_saves_with_its_token_after_a_partition_and_at_sigterm() {
 
 #[test]
 fn pip_installs_a_typed_package_that_runs_the_documented_example() {
-    needs(&["hatchling", "pip", "python3"]);
+    needs(&["hatchling", "/usr/bin/pip", "python3"]);
     let network = Network::new(1);
     let mut cluster = network.cluster(Timing::STEADY);
     cluster.start_all();
     let site_packages = cluster.dir.path().join("site");
-    // The namespace cannot reach a package index, so pip uses the installed build backend.
-    let mut pip = cluster.net(0).command("pip");
+    // The namespace cannot reach a package index, so use the system's pip, for whose Python the
+    // build backend is installed.
+    let mut pip = cluster.net(0).command("/usr/bin/pip");
     pip.args(["install", "--no-index", "--no-build-isolation", "--no-cache-dir", "--target"]);
-    assert_succeeds(
-        pip.arg(&site_packages).arg(file("")).env("PYTHONPATH", "/usr/lib/python3/dist-packages"),
-    );
+    assert_succeeds(pip.arg(&site_packages).arg(file("")));
     let entries = fs::read_dir(&site_packages).unwrap().flatten();
     let mut installed: Vec<_> = entries.map(|entry| entry.file_name()).collect();
     installed.sort();
