@@ -51,6 +51,8 @@ if [ ! -e /etc/systemd/system/walk.target ]; then
     # Start only the units that the test requests.
     find /usr/lib/systemd/system /etc/systemd/system -name '*.wants' -prune -exec rm -rf {} +
     find /usr/lib/systemd/system -name 'systemd-tmpfiles*' -o -name 'systemd-sysctl*' -o -name '*.timer' | xargs rm -f
+    # Use only the distribution's libraries. Hardened units cannot load those that the host keeps elsewhere.
+    rm -f /etc/ld.so.cache /etc/ld.so.conf.d/*
     [ -z "${DISK:-}" ] || tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id
 fi
 ip link set lo up
