@@ -43,6 +43,8 @@ pub const PROXY: &str = "socks5://localhost:1055";
 const BOOT_SCRIPT: &str = r#"
 hostname "$1"
 mount -t tmpfs -o mode=755 none /run
+# tailscaled looks up its interface there, so it must show this network namespace.
+mount -t sysfs -o ro sysfs /sys
 for dir in etc usr/local var/lib; do
     mkdir -p "root/$dir/upper" "root/$dir/work"
     mount -t overlay overlay -o "lowerdir=/$dir,upperdir=$PWD/root/$dir/upper,workdir=$PWD/root/$dir/work" "/$dir"
