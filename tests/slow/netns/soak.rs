@@ -126,9 +126,10 @@ fn sample(cluster: &Cluster, node: usize, at: Duration) -> Option<Sample> {
     Some(Sample { node, at, resident_kb, files })
 }
 
-/// Asserts that each long-lived voter's usage in the last tenth of the soak is close to that in the
-/// second tenth: the peak of its memory, and the median of its open files. The peak of those depends
-/// on the latest faults, because a connection to a peer that was cut off stays open until it times out.
+/// Asserts that each long-lived voter's usage late in the soak is close to that early on: the peak of
+/// its memory, and the minimum of its open files. A leak raises that minimum, whereas the usual number
+/// depends on the latest faults, because a connection to a peer that was cut off stays open until it
+/// times out.
 fn assert_no_growth(samples: &[Sample], duration: Duration) {
     for node in LONG_LIVED {
         let usage = |from: f64, to: f64| {
@@ -136,13 +137,10 @@ fn assert_no_growth(samples: &[Sample], duration: Duration) {
             let window = samples
                 .iter()
                 .filter(|sample| sample.node == node && sample.at >= from && sample.at <= to);
-            let window: Vec<&Sample> = window.collect();
-            let resident = window.iter().map(|sample| sample.resident_kb).max();
-            let mut files: Vec<usize> = window.iter().map(|sample| sample.files).collect();
-            files.sort_unstable();
-            resident.zip(files.get(files.len() / 2).copied())
+            let resident = window.clone().map(|sample| sample.resident_kb).max();
+            resident.zip(window.map(|sample| sample.files).min())
         };
-        let (Some(early), Some(late)) = (usage(0.1, 0.2), usage(0.9, 2.0)) else {
+        let (Some(early), Some(late)) = (usage(0.1, 0.3), usage(0.8, 2.0)) else {
             println!("voter {node}: the soak was too short to compare");
             continue;
         };
