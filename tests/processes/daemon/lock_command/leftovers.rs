@@ -197,6 +197,9 @@ fn signal_during_the_wait_interrupts_the_run() {
         let once = leave_behind(&machine, &format!("once {name}"), IDLE);
         let waiter = machine.start(&format!("$P once {name} -- echo took over"));
         machine.wait_for_waiter();
+        // A signal within 20 ms of the command's exit interrupts the run too, but leaves it the
+        // command's status. Nothing shows when that period ends.
+        std::thread::sleep(core::time::Duration::from_millis(300));
         if is_broadcast {
             kill_process_group(once.pid(), signal).expect("signal the process");
         } else {
