@@ -66,7 +66,7 @@ part_arm64() {
 
 # The longer recipes and their administration under systemd, a Ray cluster, and replacing every machine.
 part_recipes() {
-  need system_packages docker_engine python_venv
+  need system_packages previous_release docker_engine python_venv
   run_tests cargo test --test slow recipes:: -- --ignored \
     --skip '[systemd]' --skip '[docker]' --skip '[rollout-times]' --skip redis_reboots \
     --skip failed_commands --skip recipes::ray::
