@@ -27,11 +27,8 @@ part_clippy() {
 part_lint() {
   part_clippy
   # The release artifacts use musl, for which `libc` has other types and fewer constants.
-  if rustup target add "$musl_target"; then
-    run cargo check --locked --package ringrift-p2p --package ringrift-p2p-address --bins --target "$musl_target"
-  else
-    say "cannot install the target $musl_target: NOT CHECKED that the static binaries build"
-  fi
+  run rustup target add "$musl_target"
+  run cargo check --locked --package ringrift-p2p --package ringrift-p2p-address --bins --target "$musl_target"
   run env RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --exclude ringrift-p2p-fuzz --no-deps
   conda_install actionlint actionlint=1.7.12
   run actionlint
