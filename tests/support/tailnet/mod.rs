@@ -16,7 +16,7 @@ use core::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::{self, Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Instant;
@@ -27,10 +27,10 @@ use crate::bridge::Bridge;
 use crate::documents::file;
 use crate::harness::{needs, needs_root, skip_for_lack_of};
 use crate::http::Client;
+use crate::lab;
 use crate::net::Net;
 use crate::node::Node;
 use crate::process::Process;
-use crate::target::Target;
 use crate::wait_for;
 
 const HUB: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 254);
@@ -229,9 +229,10 @@ impl Machine {
 
     /// Prepares a command on the machine. `ringrift-p2p` and `tailscale` are in its path.
     fn command(&self, program: &str) -> Command {
-        let binary_dir = Path::new(Target::current().binary)
-            .parent()
-            .expect("the binary has no parent directory");
+        let binary = path::absolute(lab::program()).expect("resolve the path of the binary");
+        assert!(binary.ends_with("ringrift-p2p"), "BENCH_PROGRAM must be named ringrift-p2p");
+        let binary_dir = binary.parent().expect("the binary has no parent directory");
+
         let system_path = env::var("PATH").unwrap_or_default();
         let mut command = self.net.command("nsenter");
         command.arg(format!("--target={}", self.init.pid().as_raw_nonzero()));
