@@ -63,7 +63,7 @@ fn key_expiry_is_reported_before_and_after() {
         let (_, status) = cluster[0].try_run("ringrift-p2p status");
         assert_eq!(status.contains("Tailscale key expires"), is_problem, "{status}");
     }
-    assert!(cluster.tailnet.control("POST", "/test/expire?on=true"));
+    assert!(cluster.tailnet.control("POST", "/test/expire"));
     assert_blames_tailscale(&cluster, "its key has expired");
 }
 

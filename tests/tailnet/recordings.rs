@@ -53,7 +53,7 @@ fn recordings_match_the_daemon() {
     a.run("tailscale down");
     assert_matches_recording(a, "stopped");
     a.run("tailscale up");
-    assert!(tailnet.control("POST", "/test/expire?on=true"));
+    assert!(tailnet.control("POST", "/test/expire"));
     wait_for("the logout", || a.try_run("tailscale status").1.contains("Logged out").then_some(()));
     assert_matches_recording(a, "expired");
 

@@ -4,7 +4,7 @@
 // Besides Tailscale's own endpoints it serves:
 //
 //	GET  /generate_204                                   readiness
-//	POST /test/expire?on=true|false                      expire or restore every node key
+//	POST /test/expire                                    expire every node key
 //	POST /test/key-expiry?in=240h                        let every node key expire after a duration
 //	POST /test/service?name=svc:db&ip=ADDRESS&host=NAME  route a Tailscale Service to one host
 package main
@@ -51,8 +51,13 @@ func main() {
 	}
 	mux := http.NewServeMux()
 	mux.Handle("/", control)
-	mux.HandleFunc("POST /test/expire", func(_ http.ResponseWriter, r *http.Request) {
-		control.SetExpireAllNodes(r.FormValue("on") == "true")
+	mux.HandleFunc("POST /test/expire", func(http.ResponseWriter, *http.Request) {
+		// A daemon with an expired key may keep its tunnels up. As on a real tailnet, its peers must drop it.
+		for _, node := range control.AllNodes() {
+			node.Expired = true
+			control.UpdateNode(node)
+		}
+		control.SetExpireAllNodes(true)
 	})
 	mux.HandleFunc("POST /test/key-expiry", func(w http.ResponseWriter, r *http.Request) {
 		lifetime, err := time.ParseDuration(r.FormValue("in"))
