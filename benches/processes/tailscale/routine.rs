@@ -21,8 +21,9 @@ use support::tailnet::{Machine, Mode, Tailnet};
 use support::wait_for;
 
 pub const MACHINES: usize = 5;
+/// Any voter may win the first election. A failback would then be blamed on an event.
 pub const SETTINGS: &str =
-    "election: {heartbeat_interval: 15, peer_timeout: 60, election_timeout: 30}";
+    "election: {heartbeat_interval: 15, peer_timeout: 60, election_timeout: 30, failback: false}";
 const RESTART_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug)]
