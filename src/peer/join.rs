@@ -64,8 +64,7 @@ pub struct JoinResponse {
     pub from: String,
     /// The contents of the configuration file.
     pub config: String,
-    /// Whether not every user can read the node's configuration file. 2.0.0 does not send this.
-    #[serde(default)]
+    /// Whether not every user can read the node's configuration file.
     pub is_config_private: bool,
     /// The contents of the machine's key file.
     pub keys: String,
@@ -253,13 +252,6 @@ mod tests {
         let eavesdropped = start().open_response(body.as_bytes()).await;
         assert_eq!(eavesdropped, None, "the token alone is not enough");
         assert_eq!(pending.open_response(body.as_bytes()).await, Some(response));
-    }
-
-    #[test]
-    fn response_of_2_0_0_is_understood() {
-        let mut fields = serde_json::to_value(response(String::new())).unwrap();
-        fields.as_object_mut().unwrap().remove("is_config_private").unwrap();
-        assert_eq!(serde_json::from_value(fields).ok(), Some(response(String::new())));
     }
 
     #[tokio::test]

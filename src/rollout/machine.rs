@@ -1,9 +1,7 @@
 //! The requests that a rollout sends to a machine, and the traits that carry them.
 
 use core::time::Duration;
-use ringrift_client::api::{
-    Ineligibility, LocksResponse, ProblemCode, StatusResponse, VotersResponse,
-};
+use ringrift_client::api::{LocksResponse, StatusResponse, VotersResponse};
 use ringrift_wire::NodeId;
 
 use super::routes::Route;
@@ -62,8 +60,6 @@ pub enum Request<'a> {
     /// Returns the `ActiveState` and the `MainPID` of the systemd service, as `NAME=VALUE` lines.
     Service,
     Restart,
-    /// Returns the absolute path of the `--key-file` option of the node with this PID, if any.
-    KeyFileOption(u32),
     /// Returns the contents of a file, or nothing if it does not exist.
     Read(&'a str),
     /// Returns the path of a file if every user may read it, and otherwise nothing.
@@ -176,20 +172,4 @@ pub(super) fn poll<T>(
             result => return result,
         }
     }
-}
-
-/// Returns whether the node that has sent `status` is drained.
-pub(super) fn is_drained(status: &StatusResponse) -> bool {
-    let mut drained_voters = status
-        .voters
-        .values()
-        .filter(|voter| voter.ineligibility() == Some(Ineligibility::Drained));
-    if status.voters.contains_key(&status.node_id) {
-        return drained_voters.any(|voter| voter.is_self);
-    }
-
-    // Any other node reports one problem for all the drained voters, and another for itself.
-    let reports =
-        status.problems.iter().filter(|problem| problem.code() == Some(ProblemCode::Drained));
-    reports.count() > usize::from(drained_voters.next().is_some())
 }

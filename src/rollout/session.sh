@@ -41,15 +41,6 @@ restart() {
     exit 1
 }
 
-# key_file_option PID
-key_file_option() {
-    file=$(tr '\0' '\n' <"/proc/$1/cmdline" | sed -n '/^--$/q; s/^--key-file=//p; /^--key-file$/{n;p;}')
-    case $file in
-        '' | /*) echo "$file" ;;
-        *) echo "$(readlink "/proc/$1/cwd")/$file" ;;
-    esac
-}
-
 read_file() { [ ! -e "$1" ] || base64 <"$1"; }
 
 seconds_since_change() { [ ! -e "$1" ] || echo $(($(date +%s) - $(stat -L -c %Z "$1"))); }

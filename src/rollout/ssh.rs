@@ -169,7 +169,6 @@ fn command_line(request: Request<'_>) -> Vec<String> {
             words(&["systemctl", "show", "--property=ActiveState,MainPID", "ringrift-p2p"])
         }
         Request::Restart => words(&["restart"]),
-        Request::KeyFileOption(pid) => words(&["key_file_option", &pid.to_string()]),
         Request::Read(path) => words(&["read_file", path]),
         Request::WorldReadable(path) => words(&["find", "-L", path, "-perm", "-004"]),
         Request::SecondsSinceChange(path) => words(&["seconds_since_change", path]),

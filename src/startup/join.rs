@@ -217,8 +217,7 @@ fn config_from_status(status: &StatusResponse) -> Value {
         "voters": status.voter_node_ids,
         "election": { "lease_memory": status.lease_memory },
         "membership": { "open": true },
-        // If the node does not say, a warning here might be one that no file can turn off.
-        "allow_public_plaintext": status.allow_public_plaintext.unwrap_or(true),
+        "allow_public_plaintext": status.allow_public_plaintext == Some(true),
         "hosts": hosts,
         // Otherwise clients could bypass the cluster's restrictions by connecting to this node.
         "http": status.http,
@@ -231,10 +230,12 @@ mod tests {
 
     #[test]
     fn joined_node_allows_public_plaintext_only_if_its_cluster_may() {
-        for (reported, expected) in [(Some(false), false), (Some(true), true), (None, true)] {
-            let status =
-                StatusResponse { allow_public_plaintext: reported, ..StatusResponse::default() };
-            assert_eq!(config_from_status(&status)["allow_public_plaintext"], expected);
+        for is_allowed in [false, true] {
+            let status = StatusResponse {
+                allow_public_plaintext: Some(is_allowed),
+                ..StatusResponse::default()
+            };
+            assert_eq!(config_from_status(&status)["allow_public_plaintext"], is_allowed);
         }
     }
 

@@ -171,7 +171,7 @@ named_enum! {
         NotReached = "NOT_REACHED",
         /// The new voter does not acknowledge the leader's heartbeats.
         NotReady = "NOT_READY",
-        /// A forwarded command comes from a newer release, or a join request from an earlier one.
+        /// A forwarded command comes from a newer release.
         OtherRelease = "OTHER_RELEASE",
         /// The voter's promise to the previous leader has not expired yet.
         Promised = "PROMISED",

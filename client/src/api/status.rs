@@ -122,7 +122,7 @@ pub struct StatusResponse {
     /// The leader that has become unresponsive, until its lease expires.
     #[serde(default)]
     pub leader_lost: Option<LostLeader>,
-    /// Whether this node is drained, be it a voter or not; `None` from a node of 2.0.0.
+    /// Whether this node is drained, be it a voter or not; `None` if it does not say.
     #[serde(default)]
     pub drained: Option<bool>,
     /// The configuration that the node is running with.
@@ -138,7 +138,7 @@ pub struct StatusResponse {
     /// Whether nodes that are not in the configuration may join.
     #[serde(default)]
     pub admits_others: bool,
-    /// The setting of that name, which a node started with `--join` adopts; `None` from a node of 2.0.0.
+    /// The setting of that name, which a node started with `--join` adopts; `None` if it does not say.
     #[serde(default)]
     pub allow_public_plaintext: Option<bool>,
     /// The comparison with the process that this node is to replace, or `None` outside shadow mode.
@@ -520,7 +520,7 @@ pub struct GossipKeys {
     /// the file is unusable.
     #[serde(default)]
     pub keys_in_file: Vec<String>,
-    /// The file from which the keys were read; `None` without keys, and from a node of 2.0.0.
+    /// The file from which the keys were read; `None` without keys.
     #[serde(default)]
     pub key_file: Option<String>,
 }

@@ -168,12 +168,6 @@ fn send_once(
                         .nothing_changed()
                 });
             }
-            Ok((StatusCode::NOT_FOUND, _)) => {
-                return Err(Failure::refused(format!(
-                    "the node at {addr} runs an earlier release, which this one cannot join: upgrade \
-                     that node first, or use a token from an upgraded node"
-                )).nothing_changed());
-            }
             Ok((_, body)) => {
                 let refusal = parse::<ErrorResponse>(&body).map_err(|error| {
                     failure(&addr, &HttpError::InvalidResponse(error.to_string()))

@@ -18,7 +18,7 @@ use super::{NewFile, Overrides};
 use crate::config;
 use crate::exit::Failure;
 use crate::rollout::cluster::{Cluster, NodeState, Role, in_parallel};
-use crate::rollout::machine::{Error, Machine, Request, is_drained, poll};
+use crate::rollout::machine::{Error, Machine, Request, poll};
 
 /// How long the cluster may take to spare a voter, to find a successor, or to move a lock.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -433,7 +433,7 @@ impl<'a> Rollout<'a> {
         // A node that is down cannot be drained, and its locks expire anyway.
         let Ok(status) = machine.patient_status(self.cluster.environment)? else { return Ok(()) };
 
-        if !is_drained(&status) {
+        if status.drained != Some(true) {
             self.markers.set_drained(step.target, true)?;
             machine.run(Request::Drain)?;
             self.cluster.report(step.node(), &format!("drained, to move the lock {lock}"));

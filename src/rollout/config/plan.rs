@@ -12,7 +12,7 @@ use super::inspect::Installation;
 use crate::config::{self, Config, DEFAULT_PORT, GossipConfig, HealthCheck, PlaintextPolicy};
 use crate::rollout::GUIDE;
 use crate::rollout::cluster::{NodeState, Role, Skipped};
-use crate::rollout::machine::{Access, Error, Machine, Request, is_drained};
+use crate::rollout::machine::{Access, Error, Machine, Request};
 use crate::state::leader_work::WorkPart;
 
 /// A lock with at least this TTL outlasts a restart of its holder's node, with a wide margin.
@@ -166,7 +166,7 @@ pub(super) fn action(installation: &Installation, new: &NewFile) -> Action {
 
 /// A drained standby is listed as a worker, but may be resumed at any time.
 fn effective_role(role: Role, status: &StatusResponse) -> Role {
-    if role == Role::Worker && is_drained(status) {
+    if role == Role::Worker && status.drained == Some(true) {
         return Role::Standby;
     }
     role

@@ -212,11 +212,7 @@ fn key_file_of_running_node(
     status: &StatusResponse,
 ) -> Result<Option<String>, Error> {
     let Some(config_path) = &status.config_version.path else {
-        let path = machine.text(Request::KeyFileOption(status.pid))?;
-        if path.is_empty() {
-            return Err(Error::Failed("cannot find the `--key-file` of its node".to_owned()));
-        }
-        return Ok(Some(path));
+        return Ok(status.gossip.key_file.clone());
     };
 
     // A reload would also apply a pending change of `gossip.plaintext`.

@@ -229,6 +229,7 @@ impl Host {
         GossipKeys {
             plaintext: Some(gossip.plaintext.as_str().to_owned()),
             keys: ring(&self.files[path.to_str().unwrap()]),
+            key_file: path.to_str().map(str::to_owned),
             ..GossipKeys::default()
         }
     }
@@ -397,6 +398,7 @@ impl State {
             gossip: process.gossip.clone(),
             summary: leader.filter(|_| has_summary).map(|leader| self.summary(leader)),
             voter_quorum_size: self.voters().count() / 2 + 1,
+            drained: Some(host.drained_at.is_some()),
             pid: 7,
             ..StatusResponse::default()
         };
@@ -429,15 +431,8 @@ impl State {
 
         let Config { hash, voters, .. } = Config::clone(&process.config);
         let on_disk = Config { hash, voters, ..Config::clone(&parse(&host.files[CONFIG])) };
-        let has_drained_voter = status.voters.values().any(|voter| voter.ineligible.is_some());
-        for (code, applies) in [
-            ("drained", has_drained_voter),
-            ("drained", host.role != Role::Voter && host.drained_at.is_some()),
-            ("file_changed", on_disk != *process.config),
-        ] {
-            if applies {
-                status.problems.push(Problem { code: code.to_owned(), ..Problem::default() });
-            }
+        if on_disk != *process.config {
+            status.problems.push(Problem { code: "file_changed".to_owned(), ..Problem::default() });
         }
         Ok(status)
     }
@@ -549,7 +544,6 @@ impl State {
                     (None, false) => b"MainPID=0\nActiveState=inactive".to_vec(),
                 })
             }
-            Request::KeyFileOption(_) => Ok(KEYS.into()),
             Request::Read(path) => {
                 self.read_paths.push(path.to_owned());
                 Ok(host.files.get(path).cloned().unwrap_or_default().into())

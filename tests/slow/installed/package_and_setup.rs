@@ -7,16 +7,12 @@ use support::releases::current_binary;
 use support::systemd::coordinator::{self, SETUP_ARGUMENTS};
 use support::systemd::machine::{Machine, PREPARE};
 
-/// Makes dpkg behave as on a stock system, and derives `/tmp/old.deb`, in which the environment
-/// file is a conffile as it is in 0.7.0.
+/// Makes dpkg behave as on a stock system, and derives `/tmp/old.deb`, which has an earlier version.
 const PREPARE_DPKG: &str = r"
 rm -f /etc/dpkg/dpkg.cfg.d/* /usr/sbin/policy-rc.d /var/lib/man-db/auto-update
 dpkg-deb -R /tmp/package.deb /tmp/old
 cd /tmp/old
-rm DEBIAN/pre* DEBIAN/post*
-install -D -m 644 usr/share/ringrift-p2p/default etc/default/ringrift-p2p
-echo /etc/default/ringrift-p2p >DEBIAN/conffiles
-sed -i 's/^Version:.*/Version: 0.7.0-1/' DEBIAN/control
+sed -i 's/^Version:.*/&~old/' DEBIAN/control
 dpkg-deb -Znone -b . /tmp/old.deb
 ";
 
@@ -48,12 +44,9 @@ fn package_spares_the_node_of_setup() {
         let environment = machine.run(SHOW_ENVIRONMENT);
         let service = machine.run(SHOW_SERVICE);
 
-        for history in [
-            "true",
-            INSTALL,
-            "dpkg --force-confold -i /tmp/old.deb",
-            "dpkg --force-confold -i /tmp/old.deb; dpkg -r ringrift-p2p",
-        ] {
+        for history in
+            ["true", INSTALL, "dpkg -i /tmp/old.deb", "dpkg -i /tmp/old.deb; dpkg -r ringrift-p2p"]
+        {
             machine.run(history);
             machine.run(INSTALL);
             let output = machine.run("dpkg -P ringrift-p2p");
@@ -61,7 +54,6 @@ fn package_spares_the_node_of_setup() {
             assert!(output.contains("gossip key"), "{history}: {output}");
             assert_eq!(machine.run(SHOW_ENVIRONMENT), environment, "{history}");
             assert_eq!(machine.run(SHOW_SERVICE), service, "{history}");
-            assert_eq!(machine.run("dpkg-divert --list '*ringrift*'"), "", "{history}");
             machine.run("test -e /var/lib/ringrift-p2p/a/votes");
         }
     });
@@ -71,7 +63,7 @@ fn package_spares_the_node_of_setup() {
 #[ignore = "requires a package: dist/build && cargo test --test slow -- --ignored package"]
 fn upgrade_keeps_the_token_and_purge_names_the_key() {
     on_new_machine(|machine| {
-        machine.run("dpkg -i /tmp/old.deb; chmod 600 /etc/default/ringrift-p2p");
+        machine.run("dpkg -i /tmp/old.deb");
         machine.run(PREPARE);
         machine.run("/usr/bin/ringrift-p2p setup --new-cluster");
         let environment = machine.run(SHOW_ENVIRONMENT);
