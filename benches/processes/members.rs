@@ -180,5 +180,5 @@ fn member_field(node: usize) -> String {
 
 /// Parses the timestamp at the start of a log line.
 fn timestamp(line: &str) -> Option<SystemTime> {
-    humantime::parse_rfc3339(line.split(' ').next()?).ok()
+    line.split(' ').next()?.parse::<jiff::Timestamp>().ok()?.try_into().ok()
 }

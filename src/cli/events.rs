@@ -5,6 +5,7 @@
 
 use clap::Args;
 use core::time::Duration;
+use jiff::Timestamp;
 use ringrift_client::EventStream;
 use ringrift_client::api::StateEvent;
 use ringrift_client::sse::Event;
@@ -217,8 +218,8 @@ fn event_style(name: &str) -> Option<Style> {
 
 /// Shortens an RFC 3339 timestamp to the form `03:04:05.600Z`.
 fn time_of_day(timestamp: &str) -> Option<String> {
-    let timestamp = humantime::format_rfc3339_millis(humantime::parse_rfc3339(timestamp).ok()?);
-    timestamp.to_string().split_once('T').map(|(_, time)| time.to_owned())
+    let timestamp: Timestamp = timestamp.parse().ok()?;
+    format!("{timestamp:.3}").split_once('T').map(|(_, time)| time.to_owned())
 }
 
 /// Summarizes a state snapshot in one line.

@@ -3,14 +3,15 @@
 use clap::Args;
 use core::fmt::{self, Write as _};
 use core::time::Duration;
+use jiff::Timestamp;
 use ringrift_client::api::timeline::{Period, PeriodState, Timeline};
 use ringrift_client::api::{ElectionRecord, ElectionStatusResponse};
 use serde_json::json;
-use std::time::UNIX_EPOCH;
 
 use super::target::ShowArgs;
 use crate::exit::Failure;
 use crate::state::history::OBSERVED;
+use crate::system::timestamp;
 use crate::terminal::text::{millis, or_dash, seconds, short_time, wrap};
 use crate::terminal::{Painter, Style, table_lines, with_header};
 
@@ -115,10 +116,7 @@ fn period_entry(period: &Period, now: &str) -> Entry {
 }
 
 fn timestamp(unix_ms: u64) -> String {
-    /// The end of the year 9999. A later time, as from a damaged file, cannot be formatted.
-    const MAX_UNIX_MS: u64 = 253_402_300_799_000;
-    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(MAX_UNIX_MS));
-    humantime::format_rfc3339_millis(time).to_string()
+    format!("{:.3}", timestamp::from_unix(Duration::from_millis(unix_ms)))
 }
 
 fn election_time(duration: f64) -> String {
@@ -129,10 +127,10 @@ fn election_time(duration: f64) -> String {
 fn elected_at(record: &ElectionRecord) -> String {
     let duration = if record.winner.is_some() { record.duration_seconds } else { 0.0 };
     let duration = Duration::try_from_secs_f64(duration).unwrap_or_default();
-    if let Ok(started_at) = humantime::parse_rfc3339(&record.started_at)
-        && let Some(won_at) = started_at.checked_add(duration)
+    if let Ok(started_at) = record.started_at.parse::<Timestamp>()
+        && let Ok(won_at) = started_at.checked_add(duration)
     {
-        return humantime::format_rfc3339_millis(won_at).to_string();
+        return format!("{won_at:.3}");
     }
     record.started_at.clone()
 }

@@ -2,7 +2,6 @@
 
 use clap::{Args, Subcommand};
 use core::fmt::{self, Write as _};
-use core::time::Duration;
 use ringrift_client::api::{
     ErrorResponse, JobInfo, JobOutcome, JobRun, JobsRequest, JobsResponse, OperatorResponse,
 };
@@ -12,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::target::TargetArgs;
 use crate::exit::Failure;
 use crate::node_client::{locks, parse};
+use crate::system::timestamp;
 use crate::system::user_name::recorded_user;
 use crate::terminal::text::{or_dash, seconds};
 use crate::terminal::{Cell, ColorMode, Painter, Style, table_lines, with_header};
@@ -194,11 +194,7 @@ fn last_success(job: &JobInfo, now: f64) -> String {
 
 /// Formats Unix seconds as `2026-01-02 03:04:05`.
 fn timestamp(unix: f64) -> String {
-    /// The end of the year 9999. A client can report any time, but RFC 3339 cannot express a later
-    /// one.
-    const LATEST: f64 = 253_402_300_799.0;
-    let time = UNIX_EPOCH + Duration::from_secs(unix.clamp(0.0, LATEST) as u64);
-    humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', "")
+    format!("{:.0}", timestamp::from_unix_seconds(unix)).replace('T', " ").replace('Z', "")
 }
 
 #[cfg(test)]
@@ -247,6 +243,6 @@ backup  2026-01-02 03:00:00  b     root  4.0 s     failed (exit 2)  1 d 1 h ago
 
     #[test]
     fn absurd_time_is_clamped() {
-        assert_eq!(timestamp(1e19), "9999-12-31 23:59:59");
+        assert_eq!(timestamp(1e19), "9999-12-30 22:00:00");
     }
 }

@@ -6,10 +6,11 @@ use ringrift_proto::election::auto_lease::{HEARTBEAT, LeaseMemory, LeaseRange};
 use ringrift_wire::MAX_VOTERS;
 use serde_json::{Value as Json, json};
 
+use super::duration::format_duration;
 use super::group::group;
 use super::lease_memory::ExplicitKeys;
 use super::section::{DAY, HOUR, Section, minutes, ms, seconds};
-use super::yaml::{ToValue, format_duration};
+use super::yaml::ToValue;
 
 /// NTP alone may slew a clock by 500 ppm. A drift above 10% means that the hardware is broken.
 const CLOCK_DRIFT_RANGE: RangeInclusive<u32> = 500..=100_000;

@@ -8,10 +8,10 @@ use serde_json::{Map, Value as Json};
 use std::collections::BTreeMap;
 
 use super::Host;
+use super::duration::format_duration;
 use super::raw::{Node, Value};
 use super::scalar::{MONTHS_HINT, has_month_symbol, parse_duration, parse_integer};
 use super::section::{HOUR, Section};
-use super::yaml::format_duration;
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(10);
 

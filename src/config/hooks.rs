@@ -6,11 +6,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::ElectionConfig;
+use super::duration::format_duration;
 use super::group::group;
 use super::raw::Value;
 use super::section::{HOUR, Section, ms, seconds};
 use super::text::REPLACEMENT;
-use super::yaml::{ToValue, format_duration};
+use super::yaml::ToValue;
 
 /// The default `grace` with an automatic lease. Each lease is extended by the grace period.
 const AUTO_GRACE: Duration = Duration::from_secs(1);

@@ -4,10 +4,10 @@ use core::time::Duration;
 use ringrift_proto::election::auto_lease::HEARTBEAT;
 
 use super::ElectionConfig;
+use super::duration::format_duration;
 use super::gossip::GossipConfig;
 use super::group::group;
 use super::section::{Section, minutes, ms, seconds};
-use super::yaml::format_duration;
 
 const DEFAULT_PROBE_INTERVAL: Duration = seconds(1);
 

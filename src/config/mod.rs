@@ -10,7 +10,7 @@
 //! | `group.rs`, `keys.rs`, `schema.rs` | the macro that declares a section, suggestions for unknown keys, and the list of all keys |
 //! | `election.rs`, `membership.rs`, `gossip.rs`, `http.rs`, `hooks.rs`, `health.rs`, `scheduling.rs` | one section each; a new key is one entry in its section |
 //! | `convert.rs`, `hosts.rs`, `cross_checks.rs` | the top level, the `hosts` section, and constraints between hosts |
-//! | `address.rs`, `bind.rs`, `forward.rs`, `health_url.rs`, `lease_memory.rs`, `virtual_ip.rs`, `readers.rs` | individual values |
+//! | `address.rs`, `bind.rs`, `duration.rs`, `forward.rs`, `health_url.rs`, `lease_memory.rs`, `virtual_ip.rs`, `readers.rs` | individual values |
 //! | `address_lists.rs` | what follows from the hosts whose `address` is a list |
 //! | `exposure.rs` | whether voters gossip on public addresses without a key |
 //! | `dotted_keys.rs` | dotted keys such as `election.lease` |
@@ -41,6 +41,7 @@ mod convert;
 mod cross_checks;
 mod diagnostics;
 mod dotted_keys;
+mod duration;
 mod election;
 pub(crate) mod error;
 mod exposure;
@@ -90,6 +91,7 @@ use std::path::PathBuf;
 
 pub use bind::Bind;
 pub use convert::parse;
+pub use duration::format_duration;
 pub use election::ElectionConfig;
 pub use error::{ConfigErrors, Position, Warning};
 pub use file::{

@@ -10,6 +10,7 @@ use ringrift_client::text::INVISIBLE_CHARS;
 pub use ringrift_client::text::{strip_quotes, trimmed};
 
 use super::DEFAULT_PORT;
+use super::duration::parse_with_units;
 
 /// Finds the first invisible character, and returns its index and its name with its code point.
 #[must_use]
@@ -147,16 +148,6 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 #[must_use]
 pub fn has_month_symbol(text: &str) -> bool {
     text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M")
-}
-
-/// Parses a duration with units. Huge numbers are rejected first, because humantime 2.4 panics on
-/// some of them.
-fn parse_with_units(text: &str) -> Option<Duration> {
-    let mut numbers = text.split(|c: char| !c.is_ascii_digit());
-    if text.len() >= 64 || numbers.any(|digits| digits.len() > 9) {
-        return None;
-    }
-    humantime::parse_duration(text.trim()).ok()
 }
 
 /// Parses a ratio such as `1%`, `0.5 %` or `500ppm` into parts per million.

@@ -13,12 +13,12 @@ use std::rc::Rc;
 use super::address::is_broadcast;
 use super::bind::Bind;
 use super::diagnostics::Diagnostics;
+use super::duration::format_duration;
 use super::error::Position;
 use super::keys::{self, Schema, Suggestion, explain_joined};
 use super::raw::{NO_VARIABLES, Node, Value};
 use super::scalar::{self, escaped, find_invisible, parse_integer, strip_quotes, trimmed};
 use super::text::REPLACEMENT;
-use super::yaml::format_duration;
 
 pub(super) const HOUR: Duration = minutes(60);
 pub(super) const DAY: Duration = minutes(24 * 60);

@@ -8,11 +8,11 @@ use ringrift_proto::election::lease::{guard, under_drift};
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 
+use super::duration::format_duration;
 use super::error::{ConfigError, ProblemKind};
 use super::raw::Value;
 use super::scalar::{strip_quotes, trimmed};
 use super::section::Section;
-use super::yaml::format_duration;
 use super::{Address, ElectionConfig, Host, Warning, in_tailscale_range, is_tailscale};
 
 /// The longest time by which the address can expire ahead of the lease, with a slow round trip.

@@ -4,6 +4,8 @@ use core::time::Duration;
 use serde_json::{Map, Value, json};
 use std::path::PathBuf;
 
+use super::duration::format_duration;
+
 /// Serializes a value for the configuration file. `None` means that the key is omitted.
 pub(super) trait ToValue {
     fn to_value(&self) -> Option<Value>;
@@ -95,11 +97,6 @@ fn is_plain(text: &str) -> bool {
 fn is_plain_word(word: &str) -> bool {
     !word.is_empty()
         && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte))
-}
-
-/// Formats a duration as in the file: `15s`, `250ms`, `1m 30s`.
-pub(super) fn format_duration(duration: Duration) -> String {
-    humantime::format_duration(duration).to_string()
 }
 
 #[cfg(test)]

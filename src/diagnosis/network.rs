@@ -7,6 +7,7 @@ use ringrift_wire::NodeId;
 use std::collections::BTreeSet;
 
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
+use crate::system::timestamp;
 use crate::telemetry::tailscale::Misnamed;
 
 impl Problems<'_> {
@@ -19,8 +20,8 @@ impl Problems<'_> {
 
         if let Some(expiry) = health.expires_soon(self.context.wall) {
             let text = format!(
-                "This machine's Tailscale key expires at {}, which will disconnect it",
-                humantime::format_rfc3339_seconds(expiry)
+                "This machine's Tailscale key expires at {:.0}, which will disconnect it",
+                timestamp::from_system(expiry)
             );
             let fix =
                 "Disable key expiry in Tailscale's admin console, for every machine of the cluster";

@@ -4,9 +4,9 @@ use core::time::Duration;
 use ringrift_client::api::{JobOutcome, JobRun, JobsResponse};
 use ringrift_client::session::{Config, Job};
 use ringrift_wire::UserName;
-use std::time::UNIX_EPOCH;
 
 use crate::node_client::{NodeUrl, get_with_timeout, parse};
+use crate::system::timestamp;
 use crate::terminal::text::sanitize;
 
 /// The longest that reading the history can delay the exit of a short job.
@@ -75,11 +75,5 @@ pub(super) fn unidentified_warning(config: &Config, run: &JobRun) -> Option<Stri
 }
 
 pub(super) fn format_node_and_time(run: &JobRun) -> String {
-    // RFC 3339 ends with the year 9999.
-    let started = Duration::try_from_secs_f64(run.started_unix.min(2.5e11)).unwrap_or_default();
-    format!(
-        "on {} at {}",
-        sanitize(&run.node),
-        humantime::format_rfc3339_seconds(UNIX_EPOCH + started)
-    )
+    format!("on {} at {:.0}", sanitize(&run.node), timestamp::from_unix_seconds(run.started_unix))
 }

@@ -10,6 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::shared::Shared;
 use crate::config::Address;
 use crate::state::{HostUsage, Snapshot};
+use crate::system::timestamp;
 use crate::telemetry::View;
 
 /// The snapshot from which one response is built.
@@ -135,9 +136,7 @@ impl<'a> RequestContext<'a> {
 }
 
 fn rfc3339(time: SystemTime) -> String {
-    // RFC 3339 ends with the year 9999. A clock outside this range is wrong anyway.
-    let latest = UNIX_EPOCH + Duration::from_secs(253_402_300_799);
-    humantime::format_rfc3339_millis(time.clamp(UNIX_EPOCH, latest)).to_string()
+    format!("{:.3}", timestamp::from_system(time))
 }
 
 /// Converts to seconds, truncated to microseconds so that a lease never appears longer than it is.

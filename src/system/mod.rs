@@ -12,6 +12,7 @@ pub(crate) mod query;
 pub mod scheduling;
 pub(crate) mod shutdown;
 pub mod systemd;
+pub(crate) mod timestamp;
 pub(crate) mod unit_file;
 pub(crate) mod user_name;
 

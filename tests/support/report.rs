@@ -157,7 +157,7 @@ fn machine(bench: &str) -> Value {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let kernel = read("/proc/sys/kernel/osrelease");
     let machine = format!("{model}, {cores} cores, Linux {}", kernel.trim());
-    let date = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
+    let date = format!("{:.0}", jiff::Timestamp::now());
     json!({
         "bench": bench, "machine": machine, "date": date, "load_before": load(),
         "program": other_program(),

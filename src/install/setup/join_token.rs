@@ -255,11 +255,7 @@ pub(super) fn default_instructions(token: &Invitation) -> String {
 
 /// Like [`default_instructions`], for a token that is valid for `ttl`.
 pub fn instructions(token: &Invitation, ttl: Duration) -> String {
-    let ttl = if ttl == MAX_TTL {
-        "an hour".to_owned()
-    } else {
-        humantime::format_duration(ttl).to_string()
-    };
+    let ttl = if ttl == MAX_TTL { "an hour".to_owned() } else { config::format_duration(ttl) };
 
     // `echo` is built into the shell, so neither the process list nor sudo's log shows the token.
     let token = shell_quoted(&token.to_string());

@@ -14,6 +14,7 @@ pub mod userspace;
 
 use core::net::IpAddr;
 use core::time::Duration;
+use jiff::Timestamp;
 use ringrift_proto::node::Status;
 use ringrift_proto::tailscale::SharedLan;
 use ringrift_wire::NodeId;
@@ -25,6 +26,7 @@ use tokio::io::AsyncReadExt as _;
 use crate::config::local_addrs::machine_has;
 use crate::config::shared_range::SharedRange;
 use crate::config::{Address, Config, Host, in_tailscale_range};
+use crate::system::timestamp;
 use crate::telemetry::tailscale::Outage;
 
 /// Shorter than the five seconds for which the command waits for a daemon that is down.
@@ -212,24 +214,13 @@ fn has_text(value: &Value) -> bool {
     value.as_str().is_some_and(|text| !text.is_empty())
 }
 
-/// Parses an RFC 3339 timestamp. `humantime` accepts only UTC, but a control server may use its own
-/// time zone.
+/// Parses an RFC 3339 timestamp. One before 1970, such as Go's zero time, stands for no time.
 fn parse_time(text: &str) -> Option<SystemTime> {
-    if text.ends_with('Z') {
-        return humantime::parse_rfc3339(text).ok();
+    let time: Timestamp = text.parse().ok()?;
+    if time < Timestamp::UNIX_EPOCH {
+        return None;
     }
-
-    let (local, offset) = text.split_at(text.rfind(['+', '-'])?);
-    let (hours, minutes) = offset[1..].split_once(':')?;
-    let minutes =
-        u64::from(hours.parse::<u8>().ok()?) * 60 + u64::from(minutes.parse::<u8>().ok()?);
-
-    let local = humantime::parse_rfc3339(&format!("{local}Z")).ok()?;
-    if offset.starts_with('+') {
-        local.checked_sub(Duration::from_mins(minutes))
-    } else {
-        local.checked_add(Duration::from_mins(minutes))
-    }
+    time.try_into().ok()
 }
 
 fn normalize(name: &str) -> String {
@@ -323,9 +314,9 @@ impl Tailscale {
     /// would all be disconnected on the same day.
     fn key_advice(&self) -> Option<String> {
         Some(format!(
-            "this machine's Tailscale key expires at {}, which will disconnect it: disable key expiry for it in \
+            "this machine's Tailscale key expires at {:.0}, which will disconnect it: disable key expiry for it in \
              the Tailscale admin console",
-            humantime::format_rfc3339_seconds(self.key_expires?)
+            timestamp::from_system(self.key_expires?)
         ))
     }
 }
@@ -380,7 +371,7 @@ mod tests {
 
     #[test]
     fn warns_about_key_expiry() {
-        let key_expires = humantime::parse_rfc3339("2127-06-20T09:30:12Z").ok();
+        let key_expires = parse_time("2127-06-20T09:30:12Z");
         let advice = Tailscale { key_expires, ..parse(RUNNING).unwrap() }.advice();
         assert!(advice[0].contains("expires at 2127-06-20"), "{advice:?}");
     }
@@ -435,12 +426,13 @@ mod tests {
                 serde_json::json!({"BackendState": "Running", "Self": {"KeyExpiry": time}});
             parse(status.to_string().as_bytes()).unwrap().key_expires
         };
-        let expected = humantime::parse_rfc3339("2127-06-20T09:30:12.5Z").unwrap();
+        let expected = SystemTime::UNIX_EPOCH + Duration::from_millis(4_969_157_412_500);
         for time in ["09:30:12.5Z", "09:30:12.5+00:00", "15:00:12.5+05:30", "02:30:12.5-07:00"] {
             assert_eq!(expiry(&format!("2127-06-20T{time}")), Some(expected), "{time}");
         }
         for invalid in ["", "-", "2127-06-20T09:30:12", "2127-06-20T09:30:12+é:00"] {
             assert_eq!(expiry(invalid), None, "{invalid}");
         }
+        assert_eq!(expiry("0001-01-01T00:00:00Z"), None, "a key that never expires");
     }
 }

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
-use std::time::SystemTime;
 
 pub fn now() -> f64 {
     let time = clock_gettime(ClockId::Boottime);
@@ -145,7 +144,7 @@ impl History {
         let journal = Some(Journal { writer, reader, line: String::new() });
         let history = Self { journal, ..Self::default() };
         // Record the wall-clock time, so that the journal can be correlated with the nodes' logs.
-        history.note(humantime::format_rfc3339_millis(SystemTime::now()));
+        history.note(format!("{:.3}", jiff::Timestamp::now()));
         history
     }
 

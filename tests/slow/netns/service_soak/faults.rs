@@ -3,7 +3,7 @@
 use core::time::Duration;
 use ringrift_proto::locks::FAILBACK_DELAY;
 use rustix::process::{Pid, Signal};
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use super::Soak;
 use super::checks::{Flap, LOST_MACHINE_BOUND, OUTAGE_BOUND, TTL};
@@ -170,7 +170,7 @@ impl Soak {
     }
 
     fn begin_phase(&mut self, description: &str, round: &Round, bound: Duration) {
-        let line = format!("{} {description}", humantime::format_rfc3339_millis(SystemTime::now()));
+        let line = format!("{:.3} {description}", jiff::Timestamp::now());
         println!("{line}");
         self.history.begin_phase(line, round.can_serve().then_some(bound));
     }
