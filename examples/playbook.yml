@@ -7,7 +7,22 @@
   become: true
   gather_facts: false
   any_errors_fatal: true
+  vars:
+    # The lines of the key file, without comments.
+    ringrift_keys: >-
+      {{ (ringrift_gossip_key | default('', true) | string).splitlines()
+         | map('regex_replace', '#.*') | map('trim') | select | list }}
   tasks:
+    - name: Require a well-formed gossip key
+      ansible.builtin.assert:
+        that:
+          - ringrift_keys | length > 0
+          - ringrift_keys | reject('match', '[0-9a-fA-F]{64}$') | list | length == 0
+        fail_msg: >-
+          ringrift_gossip_key is missing or malformed. Apart from comments, each of its lines must be
+          a key of 64 hexadecimal digits, as `ringrift-p2p keygen` prints it.
+        quiet: true
+
     - name: Look for a running cluster
       ansible.builtin.uri:
         url: http://127.0.0.1:8770/voters
@@ -51,8 +66,8 @@
         # After `rollout key`, an outdated vault would let an expelled machine back in.
         - name: Compare the vault's keys with the leader's
           ansible.builtin.command:
-            cmd: grep -qixFf - /etc/ringrift/keys
-            stdin: "{{ ringrift_gossip_key | regex_findall('(?im)^[0-9a-f]{64}$') | join('\n') }}"
+            cmd: grep -qiEf - /etc/ringrift/keys
+            stdin: "{{ ringrift_keys | map('regex_replace', '^', '^[[:blank:]]*') | join('\n') }}"
           delegate_to: "{{ cluster.leader_id | default(inventory_hostname) }}"
           when: cluster.voters is defined and not ringrift_replace_key | default(false) | bool
           register: ringrift_key_match
@@ -103,7 +118,6 @@
         dest: /etc/ringrift/keys
         owner: "{{ ringrift_unit.status.User | default('ringrift-p2p', true) }}"
         mode: "0600"
-        validate: grep -qixE '[0-9a-f]{64}' %s
       no_log: true
       notify: Reload the gossip key
 
@@ -115,7 +129,7 @@
           hosts:
           {% for name in groups.ringrift | sort %}
             "{{ name }}":
-              address: "{{ hostvars[name].ringrift_address | default(hostvars[name].ansible_host) }}"
+              address: "{{ hostvars[name].ringrift_address | default(hostvars[name].ansible_host) | default(name) }}"
           {% endfor %}
           election: {failback: false}
           gossip: {key_file: /etc/ringrift/keys}

@@ -165,6 +165,36 @@ fn playbook_installs_booted_machines_and_reruns_without_changes() {
     assert_eq!(a.run("cat /etc/ringrift/keys"), other_key.trim());
 }
 
+#[test(part = "recipes")]
+fn playbook_accepts_a_bare_inventory_and_refuses_a_malformed_key() {
+    let controller = Controller::new();
+    let machines = ["a", "b", "c"].map(|name| controller.boot(name));
+    controller.write("a", &machines[0].init_pid().to_string());
+    for machine in &machines {
+        machine.run(&format!("echo {SUBNET_PREFIX}1 a >>/etc/hosts"));
+    }
+    controller
+        .write("inventory.ini", &format!("[ringrift]\na\n{SUBNET_PREFIX}2\n{SUBNET_PREFIX}3\n"));
+    controller.run("echo password >.vault-password; mkdir group_vars");
+    let set_keys = |keys: &str| {
+        controller.write("group_vars/ringrift.yml", &format!("ringrift_gossip_key: {keys:?}"));
+    };
+
+    let key = controller.run("ringrift-p2p keygen | tail -n 1").trim().to_owned();
+    set_keys(&format!("  {key} # pasted with its indentation\n"));
+    controller.run("ansible-playbook playbook.yml -e ringrift_new_cluster=true");
+    for machine in &machines {
+        machine.wait_until("ringrift-p2p voters --json | jq -en 'input | .survives == 1'");
+    }
+    let output = controller.run("ansible-playbook playbook.yml");
+    assert_eq!(unchanged(&output).len(), 3, "{output}");
+
+    for malformed in ["", &key[1..], &format!("{key}\n{}", &key[1..])] {
+        set_keys(malformed);
+        controller.assert_refuses("ringrift_gossip_key is missing or malformed");
+    }
+}
+
 #[test]
 #[ignore = "boots systemd as root, for minutes: cargo test --test slow automation -- --ignored"]
 fn playbook_rebuilds_the_first_machine_and_replaces_all() {
