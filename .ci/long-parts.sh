@@ -134,6 +134,12 @@ part_mesh() {
   run_tests cargo test --release --test slow netns::mesh -- --ignored --nocapture --test-threads 1
 }
 
+# The rules of `rollout` in random histories, with a fresh seed.
+part_rollout_histories() {
+  run_tests env PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-$SRANDOM}" PROPTEST_CASES=5000 \
+    cargo test --lib rollout::tests::histories
+}
+
 # Times `rollout` on five voters, and with forty workers.
 part_rollout_times() {
   need system_packages

@@ -33,7 +33,7 @@ pub enum Change {
         /// The complete new configuration
         file: PathBuf,
         /// Proceed although the installed files differ, the new health check fails, the file removes
-        /// the work, or the work is still starting
+        /// the work or the virtual IP, or the work is still starting
         #[arg(long)]
         force: bool,
         /// Proceed although there is no leader, the cluster cannot spare a voter, or the next leader

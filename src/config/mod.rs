@@ -15,7 +15,7 @@
 //! | `exposure.rs` | whether voters gossip on public addresses without a key |
 //! | `dotted_keys.rs` | dotted keys such as `election.lease` |
 //! | `error.rs`, `diagnostics.rs` | errors and warnings with their positions |
-//! | `file.rs`, `watch.rs` | locating the file and the data directory, and detecting changes |
+//! | `file.rs`, `watch.rs`, `change.rs` | locating the file and the data directory, detecting changes, and whether they need a reload or a restart |
 //! | `identity.rs`, `local.rs`, `local_addrs.rs` | the local node's name, `node.json` and IP addresses |
 //! | `shared_range.rs` | whether an address in 100.64.0.0/10 is on a LAN or on a tailnet |
 //! | `member_options.rs` | `member.json`: the local node's labels, and whether it is non-voting |
@@ -37,6 +37,7 @@
 mod address;
 mod address_lists;
 mod bind;
+mod change;
 mod convert;
 mod cross_checks;
 mod diagnostics;
@@ -90,6 +91,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 pub use bind::Bind;
+pub use change::{Activation, Scope};
 pub use convert::parse;
 pub use duration::format_duration;
 pub use election::ElectionConfig;

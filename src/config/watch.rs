@@ -1,11 +1,12 @@
 //! Detects whether the configuration file has changed since the node started.
 
+use ringrift_client::api::GossipKeys;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use super::file::load;
-use super::{Config, GossipConfig};
+use super::{Activation, Config, GossipConfig, Scope};
 
 /// The state of the file, compared with the running configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,9 +45,8 @@ impl FileWatch {
         &self.on_disk.as_ref().unwrap_or(&self.config).gossip
     }
 
-    /// Checks the file, reloading it if it was modified. `plaintext_policy` is the policy in
-    /// effect. Like the gossip keys, it can change without a restart.
-    pub fn poll(&mut self, plaintext_policy: Option<&str>) -> FileState {
+    /// Checks the file, reloading it if it was modified. `keys` are the keys that the node is using.
+    pub fn poll(&mut self, keys: &GossipKeys) -> FileState {
         let Some(path) = &self.config.path else { return FileState::Unchanged };
         let stamp = file_stamp(path);
         if stamp.is_none() || stamp != self.stamp {
@@ -63,31 +63,10 @@ impl FileWatch {
         }
 
         let Some(on_disk) = &self.on_disk else { return FileState::Invalid };
-        let is_encrypted = self.config.gossip.key_file.is_some();
-        let is_gossip_applied = on_disk.gossip.key_file.is_some() == is_encrypted
-            && plaintext_policy.is_none_or(|policy| policy == on_disk.gossip.plaintext.as_str());
-
-        // Ignore the file's hash, which covers comments, and `voters`, which a running cluster
-        // manages itself.
-        let mut membership = on_disk.membership.clone();
-        if on_disk.gossip != self.config.gossip {
-            // The default of `open` depends on the encryption settings.
-            membership.open = self.config.membership.open;
-        }
-        let normalized = Config {
-            membership,
-            path: self.config.path.clone(),
-            hash: self.config.hash.clone(),
-            explicit_keys: self.config.explicit_keys,
-            voters: self.config.voters.clone(),
-            gossip: self.config.gossip.clone(),
-            ..on_disk.clone()
-        };
-
-        if is_gossip_applied && normalized == *self.config {
-            FileState::Unchanged
-        } else {
-            FileState::Changed
+        // A worker reports the changes for voters too, because it must restart before it becomes one.
+        match self.config.with_active_keys(keys).activation(on_disk, Scope::Voter) {
+            Activation::Nothing => FileState::Unchanged,
+            Activation::Reload | Activation::Restart => FileState::Changed,
         }
     }
 }
@@ -111,19 +90,32 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("hosts.yaml");
         let write = |text: &str| std::fs::write(&path, text).unwrap();
-        write("voters: [a]\ngossip: {key_file: /k, plaintext: accept}\n");
+        let file = |voters: &str, policy: &str| {
+            format!("voters: [{voters}]\ngossip: {{key_file: /k, plaintext: {policy}}}\n")
+        };
+        let keys = |policy: &str| GossipKeys {
+            key_file: Some("/k".to_owned()),
+            plaintext: Some(policy.to_owned()),
+            ..GossipKeys::default()
+        };
+
+        write(&file("a, b", "send"));
         let mut watch = FileWatch::new(Arc::new(load(&path).unwrap().config));
-        assert_eq!(watch.poll(Some("accept")), FileState::Unchanged);
-        write("# why\nvoters: [a]\ngossip: {key_file: /k, plaintext: accept}\n");
-        assert_eq!(watch.poll(Some("accept")), FileState::Unchanged);
-        write("voters: [a]\ngossip: {key_file: /k}\n");
-        assert_eq!(watch.poll(Some("accept")), FileState::Changed);
-        assert_eq!(watch.poll(Some("deny")), FileState::Unchanged, "the keys were reloaded");
-        write("voters: [a]\ngossip: {key_file: /k}\nhttp: {port: 80}\n");
-        assert_eq!(watch.poll(Some("deny")), FileState::Changed);
+        assert_eq!(watch.poll(&keys("send")), FileState::Unchanged);
+        write(&(file("a, b", "send") + "# why\n"));
+        assert_eq!(watch.poll(&keys("send")), FileState::Unchanged);
+
+        write(&file("a, b", "accept"));
+        assert_eq!(watch.poll(&keys("send")), FileState::Changed);
+        assert_eq!(watch.poll(&keys("accept")), FileState::Unchanged, "the keys were reloaded");
+        write(&(file("a, b", "accept") + "http: {port: 80}\n"));
+        assert_eq!(watch.poll(&keys("accept")), FileState::Changed);
+        write(&file("b, a", "accept"));
+        assert_eq!(watch.poll(&keys("accept")), FileState::Changed, "the order ranks the voters");
+
         write("voters: [a\n");
-        assert_eq!(watch.poll(Some("deny")), FileState::Invalid);
+        assert_eq!(watch.poll(&keys("accept")), FileState::Invalid);
         std::fs::remove_file(&path).unwrap();
-        assert_eq!(watch.poll(Some("deny")), FileState::Invalid);
+        assert_eq!(watch.poll(&keys("accept")), FileState::Invalid);
     }
 }

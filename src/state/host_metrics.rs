@@ -119,7 +119,7 @@ fn broken_programs(info: &NodeInfo) -> Vec<String> {
 /// Returns the state of the configuration, and the keys in the key file unless they are in use.
 fn inspect_files(watch: &mut FileWatch, info: &NodeInfo) -> (FileState, Option<KeyIds>) {
     let active = info.keys.load_full();
-    let state = watch.poll(active.public.plaintext.as_deref());
+    let state = watch.poll(&active.public);
     let Some(path) = &watch.gossip().key_file else { return (state, None) };
     let ids = match Keyring::read(path) {
         Ok(keyring) => keyring.ids(),

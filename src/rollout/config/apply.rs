@@ -3,19 +3,17 @@
 
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
+use ringrift_client::api::LocksResponse;
 use ringrift_client::api::summary::WorkState;
-use ringrift_client::api::{LocksResponse, StatusResponse};
 use ringrift_proto::node::format_list;
 use ringrift_wire::NodeId;
-use std::path::Path;
 
 use super::health::{Health, leader_work};
-use super::inspect::Progress;
+use super::inspect::{Installation, Progress};
 use super::markers::{Backup, Marker, Markers};
 use super::monitor::Monitor;
-use super::plan::{self, Action, Encryption, Plan, Target};
+use super::plan::{self, Action, Plan, Target};
 use super::{NewFile, Overrides};
-use crate::config;
 use crate::exit::Failure;
 use crate::rollout::cluster::{Cluster, NodeState, Role, in_parallel};
 use crate::rollout::machine::{Error, Machine, Request, poll};
@@ -54,6 +52,15 @@ impl Step<'_> {
 
     fn restarts_voter(&self) -> bool {
         self.action == Action::Restart && self.target.installation.role == Role::Voter
+    }
+
+    /// Returns the advice for a restart that would cause an outage. An undo has none, because the
+    /// operator would add the option to the command that has just failed.
+    fn outage_advice(&self) -> &'static str {
+        match self.direction {
+            Direction::Forward => " To restart it anyway, add `--allow-outage`.",
+            Direction::Back => "",
+        }
     }
 
     fn interrupted(&self, error: Error) -> Halt {
@@ -103,7 +110,10 @@ impl<'a> Rollout<'a> {
     pub(super) fn run(&self) -> Result<String, Failure> {
         let halt = match self.install() {
             Ok(summary) => return Ok(summary),
-            Err(Halt::Interrupted(reason)) => return Err(self.interruption(&reason)),
+            Err(Halt::Interrupted(reason)) => match self.find_failed_voters() {
+                Some(failure) => failure,
+                None => return Err(self.interruption(&reason)),
+            },
             Err(Halt::Harmful(reason)) => reason,
         };
 
@@ -112,15 +122,42 @@ impl<'a> Rollout<'a> {
             Ok(summary) => Err(Failure::unavailable(format!("{halt}\n{summary}"))),
             Err(Halt::Interrupted(reason) | Halt::Harmful(reason)) => {
                 self.resume_all();
+                let mut markers =
+                    self.plan.targets.iter().filter_map(|target| self.markers.get(target));
+                let backup =
+                    markers.find(Marker::is_open).map_or(self.new.backup, |marker| marker.backup);
                 Err(Failure::unavailable(format!(
                     "{halt}\nPutting the previous file back has failed too: {reason}\n\
                      See `ringrift-p2p status`. To try again, roll out the file that each machine \
                      that has changed keeps with the suffix {}. If the node there is down, add \
                      `--via HOST`.",
-                    self.new.backup.path("")
+                    backup.path("")
                 )))
             }
         }
+    }
+
+    /// Describes the voters that were healthy, and have failed with the new file. Their work can fail
+    /// after their own step, and then shows only as a leader that cannot be spared or has no successor.
+    fn find_failed_voters(&self) -> Option<String> {
+        let mut failed = Vec::new();
+        for target in &self.plan.targets {
+            if self.markers.get(target).is_some_and(|marker| marker.is_open())
+                && let Ok(status) = target.machine.status()
+                && status.config_version.hash == self.new.config.hash
+                && self.plan.health.has_lost_voter(&status)
+            {
+                failed.push(target.machine.node);
+            }
+        }
+
+        if failed.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "the work or the health check fails on {} with the new file",
+            format_list(&failed)
+        ))
     }
 
     fn interruption(&self, reason: &str) -> Failure {
@@ -160,7 +197,12 @@ impl<'a> Rollout<'a> {
             let Some(marker) = self.markers.get(target).filter(Marker::is_open) else { continue };
             match target.machine.patient_status(self.cluster.environment) {
                 Ok(status) => {
-                    let action = action_to_undo(target, &marker, status.ok());
+                    let action = plan::action_to_undo(
+                        &target.installation,
+                        &marker,
+                        status.as_ref().ok(),
+                        self.new,
+                    );
                     let file = &target.installation.restore;
                     steps.push(Step { target, action, file, direction: Direction::Back });
                 }
@@ -343,9 +385,10 @@ impl<'a> Rollout<'a> {
     fn wait_until_spare(&self, step: Step<'_>) -> Result<(), Error> {
         poll(self.cluster.environment, HANDOVER_TIMEOUT, || {
             if self.monitor.indispensable()?.contains(&step.node().to_string()) {
-                let reason = "the cluster cannot spare it; see `ringrift-p2p voters`. To restart it \
-                              anyway, add `--allow-outage`.";
-                return Err(Error::Failed(reason.to_owned()));
+                return Err(Error::Failed(format!(
+                    "the cluster cannot spare it; see `ringrift-p2p voters`.{}",
+                    step.outage_advice()
+                )));
             }
             Ok(())
         })
@@ -363,15 +406,23 @@ impl<'a> Rollout<'a> {
         let command = format!("rollout config {}", self.new.config.hash);
         let mut marker = self.markers.get(step.target).unwrap_or_default();
         if step.direction == Direction::Back {
-            // The installed file may be the only copy of the operator's edits.
-            if installation.file == self.new.bytes && marker.backup == Backup::Previous {
-                step.target.write(&Backup::Undone.path(&installation.path), &self.new.bytes)?;
+            if marker.backup == Backup::Previous {
+                self.keep_undone_file(step.target)?;
             }
             return machine.run(Request::Record(&format!("{command} (undo)")));
         }
 
         machine.run(Request::Record(&command))?;
-        step.target.write(&self.new.backup.path(&installation.path), &installation.restore)?;
+        if self.new.backup == Backup::Undone
+            && marker.is_open()
+            && marker.backup == Backup::Previous
+        {
+            // This abandons an unfinished rollout, whose previous file remains the one to restore.
+            self.keep_undone_file(step.target)?;
+        } else {
+            step.target.write(&self.new.backup.path(&installation.path), &installation.restore)?;
+            marker.backup = self.new.backup;
+        }
 
         if !marker.is_open()
             && let Some(status) = installation.state.status()
@@ -385,10 +436,19 @@ impl<'a> Rollout<'a> {
             .iter()
             .filter_map(|target| target.installation.hash.clone())
             .collect();
-        marker.backup = self.new.backup;
         marker.health.clone_from(&self.plan.final_health);
         marker.needs_restart = step.action == Action::Restart;
         self.markers.save(step.target, marker)
+    }
+
+    /// Saves the file that was found on a machine before it is taken back. It may be the only copy of
+    /// the operator's edits.
+    fn keep_undone_file(&self, target: &Target) -> Result<(), Error> {
+        let Installation { path, file, restore, .. } = &target.installation;
+        if file == restore {
+            return Ok(());
+        }
+        target.write(&Backup::Undone.path(path), file)
     }
 
     /// Has the leader step down, which gives its work the time of a planned stop. The work must then
@@ -444,7 +504,8 @@ impl<'a> Rollout<'a> {
                 match plan::lock_to_move(&self.locks()?, step.node()) {
                     Some(lock) => Err(Error::Failed(format!(
                         "the lock {lock} has not moved, and might not survive a restart; see \
-                     `ringrift-p2p locks`. To restart it anyway, add `--allow-outage`."
+                         `ringrift-p2p locks`.{}",
+                        step.outage_advice()
                     ))),
                     None => Ok(()),
                 }
@@ -532,24 +593,5 @@ impl<'a> Rollout<'a> {
             );
         }
         summary
-    }
-}
-
-/// Decides what a machine needs to return to the previous file.
-fn action_to_undo(target: &Target, marker: &Marker, status: Option<StatusResponse>) -> Action {
-    if matches!(target.installation.state, NodeState::Silent) {
-        return Action::Install;
-    }
-    let Some(status) = status else { return Action::Restart };
-    if status.config_version.hash != marker.running_hash {
-        return Action::Restart;
-    }
-
-    let from = Encryption::in_effect(&status.gossip);
-    match config::parse_file(Path::new(""), &target.installation.restore) {
-        Ok(previous) if from.reloads_to(Encryption::configured(&previous.config.gossip)) => {
-            Action::Reload
-        }
-        _ => Action::Install,
     }
 }

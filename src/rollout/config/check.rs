@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::health::{Health, leader_work};
+use super::health::{Health, is_failing_voter, leader_work};
 use super::inspect::{FILE_WATCH_DELAY, Files, History, Installation, Progress};
 use super::monitor::{Monitor, SUMMARY_TIMEOUT};
 use super::plan::{self, Action, Encryption, Plan, Target};
 use super::{NewFile, Overrides};
-use crate::config::{Config, text};
+use crate::config::{Activation, Config, text};
 use crate::exit::Failure;
 use crate::net::encryption::keyring::Keyring;
 use crate::rollout::cluster::{Cluster, Member, NodeState, Role, Skipped, in_parallel};
@@ -39,7 +39,7 @@ pub(super) fn check(
     overrides: Overrides,
 ) -> Result<Plan, Failure> {
     let mut plan = Plan { skipped: Skipped::new(cluster), ..Plan::default() };
-    let mut obstacles = find_targets(cluster, new, &mut plan)?;
+    let mut obstacles = find_targets(cluster, new, overrides, &mut plan)?;
     print_differences(cluster, &plan.targets, new);
     obstacles.extend(check_changes(&plan.targets, new));
     if !overrides.force {
@@ -57,9 +57,7 @@ pub(super) fn check(
     let Plan { targets, .. } = &plan;
     let monitor = Monitor::new(cluster, targets, &new.config);
     let has_restarts = targets.iter().any(|target| target.action == Action::Restart);
-    let (leader, health) = monitor
-        .observe(has_restarts && !overrides.force)
-        .map_err(|error| Failure::refused(error.to_string()).nothing_changed())?;
+    let (leader, health) = observe(&monitor, has_restarts && !overrides.force)?;
     if !overrides.force {
         obstacles.extend(check_health(targets, &leader, new));
     }
@@ -67,7 +65,7 @@ pub(super) fn check(
         && let Err(error) =
             poll(cluster.environment, SUMMARY_TIMEOUT, || check_spare(&monitor, targets, &health))
     {
-        obstacles.push(format!("{error} {ALLOW_OUTAGE}"));
+        obstacles.push(format!("{error} {}", outage_advice(targets, new)));
     }
     let keeps_work = check_work(targets, &leader, new, overrides);
     obstacles.extend(keeps_work.clone().err());
@@ -81,6 +79,7 @@ pub(super) fn check(
 fn find_targets(
     cluster: &Cluster<'_>,
     new: &NewFile,
+    overrides: Overrides,
     plan: &mut Plan,
 ) -> Result<Vec<String>, Failure> {
     let Plan { targets, skipped, .. } = plan;
@@ -95,10 +94,12 @@ fn find_targets(
     let members: Vec<_> = members.into_iter().zip(logins).collect();
     let results =
         in_parallel(&members, |(member, login)| Files::read(cluster, *member, login.clone()?, new));
-    let history = History::new(results.iter().flatten().collect(), new);
-    for installation in history.classify() {
-        let action = plan::action(&installation, new);
-        targets.push(Target { machine: Arc::clone(&installation.machine), installation, action });
+    let mut history = History::new(results.iter().flatten().collect(), new);
+    *targets = plan_targets(&history, new);
+    if history.depends_on_work() && !overrides.force {
+        let (leader, _) = observe(&Monitor::new(cluster, targets, &new.config), true)?;
+        history.settle(leader);
+        *targets = plan_targets(&history, new);
     }
 
     let mut obstacles = Vec::new();
@@ -123,6 +124,21 @@ fn find_targets(
         }
     }
     Ok(obstacles)
+}
+
+fn plan_targets(history: &History<'_>, new: &NewFile) -> Vec<Target> {
+    let mut targets = Vec::new();
+    for installation in history.classify() {
+        let action = plan::action(&installation, new);
+        targets.push(Target { machine: Arc::clone(&installation.machine), installation, action });
+    }
+    targets
+}
+
+fn observe(monitor: &Monitor<'_>, awaits_start: bool) -> Result<(StatusResponse, Health), Failure> {
+    monitor
+        .observe(awaits_start)
+        .map_err(|error| Failure::refused(error.to_string()).nothing_changed())
 }
 
 /// Describes how the new file would cut off a node that runs with `--join`.
@@ -157,10 +173,9 @@ fn can_do_without(
     new: &NewFile,
 ) -> bool {
     role != Role::Voter
-        && Encryption::in_effect(&status.gossip) == Encryption::configured(&new.config.gossip)
-        && history
-            .running(status)
-            .is_some_and(|(_, old)| !plan::needs_restart(old, &new.config, role))
+        && history.running(status).is_some_and(|(_, running)| {
+            plan::activation(role, status, running, &new.config) == Activation::Nothing
+        })
 }
 
 /// Prints the difference between the new file and each of the installed ones.
@@ -385,11 +400,6 @@ fn check_work(
     new: &NewFile,
     overrides: Overrides,
 ) -> Result<bool, String> {
-    let Some(work) = leader_work(leader) else { return Ok(true) };
-    // Work that is failing cannot be lost, and this may be its repair.
-    if !matches!(work.state, WorkState::Serving | WorkState::Stopped) {
-        return Ok(true);
-    }
     let target = targets
         .iter()
         .find(|target| leader.leader_id.as_deref() == Some(target.machine.node.as_str()));
@@ -397,6 +407,21 @@ fn check_work(
         return Ok(true);
     };
 
+    // The rest of the work would go on serving, so no later check would notice this loss.
+    if !overrides.force
+        && let Some(old) = &installation.in_effect
+        && plan::removes_virtual_ip(old, &new.config)
+    {
+        let obstacle = "the new file has no `address`, so the leader would lose its virtual IP. If \
+                        you mean to remove it, add `--force`.";
+        return Err(obstacle.to_owned());
+    }
+
+    let Some(work) = leader_work(leader) else { return Ok(true) };
+    // Work that is failing cannot be lost, and this may be its repair.
+    if !matches!(work.state, WorkState::Serving | WorkState::Stopped) {
+        return Ok(true);
+    }
     if work.program.is_none()
         && installation.in_effect.as_ref().is_some_and(|old| plan::removes_work(old, &new.config))
     {
@@ -415,6 +440,28 @@ fn check_work(
     Ok(true)
 }
 
+/// Advises the operator of a cluster that cannot afford the restarts. The new file may be the reason.
+fn outage_advice(targets: &[Target], new: &NewFile) -> String {
+    let mut failing = Vec::new();
+    for Target { installation, .. } in targets {
+        if let Some(status) = installation.state.status()
+            && status.config_version.hash == new.config.hash
+            && is_failing_voter(status)
+        {
+            failing.push(installation.node);
+        }
+    }
+
+    if failing.is_empty() {
+        ALLOW_OUTAGE.to_owned()
+    } else {
+        format!(
+            "The work or the health check fails on {} with the new file, so correct that first.",
+            format_list(&failing)
+        )
+    }
+}
+
 /// Fails unless the cluster has a leader, and keeps one while each voter restarts.
 fn check_spare(monitor: &Monitor<'_>, targets: &[Target], health: &Health) -> Result<(), Error> {
     if !health.has_leader {
@@ -425,9 +472,10 @@ fn check_spare(monitor: &Monitor<'_>, targets: &[Target], health: &Health) -> Re
     // every later step repeats this check.
     let is_interrupted = |target: &Target| {
         let Installation { marker, state, .. } = &target.installation;
-        marker
-            .as_ref()
-            .is_some_and(|marker| marker.has_drained || matches!(state, NodeState::Failed))
+        let Some(marker) = marker else { return false };
+        marker.has_drained
+            || matches!(state, NodeState::Failed)
+            || state.status().is_some_and(|status| marker.health.has_lost_voter(status))
     };
     if targets.iter().any(is_interrupted) {
         return Ok(());

@@ -1,7 +1,7 @@
 //! Decides whether the work that was healthy before a rollout still is.
 
 use ringrift_client::api::summary::{WorkState, WorkSummary};
-use ringrift_client::api::{Ineligibility, LocksResponse, ServiceInfo, StatusResponse};
+use ringrift_client::api::{Ineligibility, LocksResponse, ServiceInfo, StatusResponse, VoterInfo};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -94,6 +94,11 @@ impl Health {
         Ok(())
     }
 
+    /// Returns whether the node that has sent `status` was a healthy voter, and is now failing.
+    pub(super) fn has_lost_voter(&self, status: &StatusResponse) -> bool {
+        self.voters.contains(&status.node_id) && is_failing_voter(status)
+    }
+
     /// Checks the leader's work and the services. `must_settle` is for work without a health check,
     /// where only the length of a run shows that it works.
     pub(super) fn check_work(
@@ -145,6 +150,12 @@ impl Health {
         }
         Ok(())
     }
+}
+
+/// Returns whether the node that has sent `status` is a voter whose work or health check has failed.
+pub(super) fn is_failing_voter(status: &StatusResponse) -> bool {
+    let ineligibility = status.voters.get(&status.node_id).and_then(VoterInfo::ineligibility);
+    matches!(ineligibility, Some(Ineligibility::WorkFailed | Ineligibility::Unhealthy))
 }
 
 /// Returns the current leader's account of its work.

@@ -11,8 +11,7 @@ use std::sync::Arc;
 
 use super::NewFile;
 use super::markers::{Backup, Marker, marker_path};
-use super::plan::needs_restart;
-use crate::config::{self, Config, SEARCH_PATHS};
+use crate::config::{self, Activation, Config, SEARCH_PATHS, Scope};
 use crate::rollout::cluster::{Cluster, Login, Member, NodeState, Role};
 use crate::rollout::machine::{Error, Machine};
 
@@ -120,6 +119,8 @@ pub(super) struct History<'a> {
     /// The valid files that the machines have, or have had.
     versions: Vec<(&'a [u8], Config)>,
     new: &'a NewFile,
+    /// The leader's status once its work is no longer starting, which is later than the machines' own.
+    settled_leader: Option<StatusResponse>,
 }
 
 impl<'a> History<'a> {
@@ -132,7 +133,23 @@ impl<'a> History<'a> {
                 versions.push((file, loaded.config));
             }
         }
-        Self { machines, versions, new }
+        Self { machines, versions, new, settled_leader: None }
+    }
+
+    /// Returns whether the file to restore depends on how the leader's work turns out: every node has
+    /// the file of an interrupted rollout, but the work does not serve, perhaps because it is starting.
+    pub(super) fn depends_on_work(&self) -> bool {
+        self.machines.iter().any(|files| {
+            let (Some(marker), Some(saved)) = (&files.marker, self.saved_file(files)) else {
+                return false;
+            };
+            self.has_reached_every_node(marker, saved) && !self.has_work_survived(marker)
+        })
+    }
+
+    /// Takes the leader's status into account, once its work serves or counts as down.
+    pub(super) fn settle(&mut self, leader: StatusResponse) {
+        self.settled_leader = Some(leader);
     }
 
     /// Returns the file that a node is running with, and its configuration. A node reports only the
@@ -224,14 +241,24 @@ impl<'a> History<'a> {
     /// it. That file, and no longer `saved`, is then the one to restore. A rollout of the same file still
     /// has to verify it.
     fn is_complete(&self, files: &Files, saved: &[u8]) -> bool {
-        let Some(Marker { new_hash, health, .. }) = &files.marker else { return true };
-        let mut statuses = self.machines.iter().filter_map(|other| other.state.status());
+        let Some(marker) = &files.marker else { return true };
+        self.has_reached_every_node(marker, saved) && self.has_work_survived(marker)
+    }
+
+    /// Returns whether every node has run with a marker's file, unless that is the new one.
+    fn has_reached_every_node(&self, Marker { new_hash, .. }: &Marker, saved: &[u8]) -> bool {
         *new_hash != self.new.config.hash
-            && statuses.any(|status| health.check_leader_work(status, false).is_ok())
             && self
                 .machines
                 .iter()
-                .all(|other| other.file != saved && self.has_run_with(other, new_hash))
+                .all(|files| files.file != saved && self.has_run_with(files, new_hash))
+    }
+
+    fn has_work_survived(&self, marker: &Marker) -> bool {
+        let statuses = self.machines.iter().filter_map(|files| files.state.status());
+        statuses
+            .chain(&self.settled_leader)
+            .any(|status| marker.health.check_leader_work(status, false).is_ok())
     }
 
     fn has_run_with(&self, files: &Files, hash: &str) -> bool {
@@ -267,7 +294,7 @@ impl<'a> History<'a> {
         let new = &self.new.config;
         let relisted =
             Config { voters: new.voters.clone(), hosts: new.hosts.clone(), ..old.clone() };
-        relisted != *old && !needs_restart(&relisted, new, Role::Voter)
+        relisted != *old && relisted.activation(new, Scope::Voter) != Activation::Restart
     }
 
     fn config_of(&self, file: &[u8]) -> Option<&Config> {

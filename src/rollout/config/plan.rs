@@ -4,12 +4,14 @@ use ringrift_client::api::summary::WorkState;
 use ringrift_client::api::{GossipKeys, LockInfo, LocksResponse, StatusResponse};
 use ringrift_proto::election::longest_lease;
 use ringrift_wire::NodeId;
+use std::path::Path;
 use std::sync::Arc;
 
 use super::NewFile;
 use super::health::{Health, leader_work};
 use super::inspect::Installation;
-use crate::config::{self, Config, DEFAULT_PORT, GossipConfig, HealthCheck, PlaintextPolicy};
+use super::markers::Marker;
+use crate::config::{self, Activation, Config, DEFAULT_PORT, GossipConfig, PlaintextPolicy, Scope};
 use crate::rollout::GUIDE;
 use crate::rollout::cluster::{NodeState, Role, Skipped};
 use crate::rollout::machine::{Access, Error, Machine, Request};
@@ -110,11 +112,6 @@ impl Encryption {
         (self as u8).abs_diff(other as u8) <= 1
     }
 
-    /// Returns whether a node can change from `self` to `other` without a restart.
-    pub(super) const fn reloads_to(self, other: Self) -> bool {
-        matches!((self, other), (Self::Send, Self::Accept) | (Self::Accept, Self::Send))
-    }
-
     const fn describe(self) -> &'static str {
         match self {
             Self::Off => "no key",
@@ -140,64 +137,66 @@ pub(super) fn action(installation: &Installation, new: &NewFile) -> Action {
         NodeState::Failed => return Action::Restart,
     };
 
-    if status.config_version.hash != new.config.hash {
-        let is_pending = installation.marker.as_ref().is_some_and(|marker| marker.needs_restart);
-        let role = effective_role(installation.role, status);
-        let current = installation.in_effect.as_ref();
-        if is_pending
-            || installation.runs_lost_file
-            || current.is_none_or(|old| needs_restart(old, &new.config, role))
-        {
-            return Action::Restart;
-        }
-    }
-
-    // A reload changes this without changing the hash.
-    let from = Encryption::in_effect(&status.gossip);
-    let to = Encryption::configured(&new.config.gossip);
-    if from == to {
-        without_restart
-    } else if from.reloads_to(to) {
-        Action::Reload
-    } else {
-        Action::Restart
-    }
-}
-
-/// A drained standby is listed as a worker, but may be resumed at any time.
-fn effective_role(role: Role, status: &StatusResponse) -> Role {
-    if role == Role::Worker && status.drained == Some(true) {
-        return Role::Standby;
-    }
-    role
-}
-
-/// Returns whether a node with this role must restart to change from `old` to `new`. The plaintext
-/// policy is not compared, because the node may have reloaded it.
-pub(super) fn needs_restart(old: &Config, new: &Config, role: Role) -> bool {
-    let mut equivalent = Config {
-        path: new.path.clone(),
-        hash: new.hash.clone(),
-        gossip: GossipConfig { plaintext: new.gossip.plaintext, ..old.gossip.clone() },
-        ..old.clone()
+    let is_pending = installation.marker.as_ref().is_some_and(|marker| marker.needs_restart);
+    let running = match &installation.in_effect {
+        _ if status.config_version.hash == new.config.hash => &new.config,
+        Some(running) if !is_pending && !installation.runs_lost_file => running,
+        _ => return Action::Restart,
     };
-
-    // The cluster stores its own voter set, but the order of the list still ranks the voters.
-    let kept_in_old_order = old.voters.iter().filter(|id| new.voters.contains(id));
-    let kept_in_new_order = new.voters.iter().filter(|id| old.voters.contains(id));
-    if role == Role::Worker || kept_in_old_order.eq(kept_in_new_order) {
-        equivalent.voters.clone_from(&new.voters);
+    match activation(installation.role, status, running, &new.config) {
+        Activation::Nothing => without_restart,
+        Activation::Reload => Action::Reload,
+        Activation::Restart => Action::Restart,
     }
+}
 
-    if role == Role::Worker {
-        equivalent.hooks.on_gain.clone_from(&new.hooks.on_gain);
-        equivalent.hooks.on_lose.clone_from(&new.hooks.on_lose);
-        equivalent.hooks.kill_mode = new.hooks.kill_mode;
-        if !old.health.iter().chain(&new.health).any(HealthCheck::runs_on_workers) {
-            equivalent.health.clone_from(&new.health);
-        }
+/// Decides what a machine needs to return to its previous file. `status` is its node's present one.
+pub(super) fn action_to_undo(
+    installation: &Installation,
+    marker: &Marker,
+    status: Option<&StatusResponse>,
+    new: &NewFile,
+) -> Action {
+    if matches!(installation.state, NodeState::Silent) {
+        return Action::Install;
     }
-    equivalent != *new
+    let Some(status) = status else { return Action::Restart };
+    let hash = &status.config_version.hash;
+    let Ok(loaded) = config::parse_file(Path::new(""), &installation.restore) else {
+        // The node could not start with this file.
+        return Action::Install;
+    };
+    let previous = &loaded.config;
+
+    // A node that the rollout has not restarted may still need a restart, because an operator may have
+    // tried the new file on it.
+    let running = match &installation.in_effect {
+        _ if *hash == previous.hash => previous,
+        _ if *hash != marker.running_hash => return Action::Restart,
+        _ if *hash == new.config.hash => &new.config,
+        // Every machine had the new file already, so a restart would only spread it.
+        _ if previous.hash == new.config.hash => previous,
+        Some(running) if !installation.runs_lost_file => running,
+        _ => return Action::Restart,
+    };
+    match activation(installation.role, status, running, previous) {
+        Activation::Nothing => Action::Install,
+        Activation::Reload => Action::Reload,
+        Activation::Restart => Action::Restart,
+    }
+}
+
+/// Returns what the node that has sent `status`, and has started with `running`, needs to apply `new`.
+pub(super) fn activation(
+    role: Role,
+    status: &StatusResponse,
+    running: &Config,
+    new: &Config,
+) -> Activation {
+    // A drained standby is listed as a worker, but may be resumed at any time.
+    let is_worker = role == Role::Worker && status.drained != Some(true);
+    let scope = if is_worker { Scope::Worker } else { Scope::Voter };
+    running.with_active_keys(&status.gossip).activation(new, scope)
 }
 
 /// Lists the changes from `old` to `new` that no rolling restart of `node` can make safely.
@@ -277,6 +276,11 @@ pub(super) fn must_pass_check(
         return leader.leader_id.as_deref() == Some(node) && is_serving;
     }
     leader.voters.get(node).is_some_and(|voter| voter.ineligible.is_none())
+}
+
+/// Returns whether a leader would lose its virtual IP by changing from `old` to `new`.
+pub(super) fn removes_virtual_ip(old: &Config, new: &Config) -> bool {
+    old.virtual_ip.is_some() && new.virtual_ip.is_none()
 }
 
 /// Returns whether a leader without a program would lose its work by changing from `old` to `new`.

@@ -203,9 +203,9 @@ fn only_the_nodes_that_need_it_restart() {
         (with("# a comment"), ""),
         (with("# another\nother_program: 1"), ""),
         (with("# a third"), ""),
-        (with("# a third").replace("a, b, c", "b, a, c"), "abcs"),
         (with(HEALTH), "abcs"),
         (with(&format!("{HEALTH}\nhealth.only_leader: false")), "abcsw"),
+        (with(&format!("{HEALTH}\nhealth.only_leader: false")).replace("a, b", "b, a"), "abcs"),
     ] {
         roll_out(&model, &file).unwrap();
         assert_eq!(restarts(&model), expected, "{file}");
@@ -473,7 +473,11 @@ fn difference_ignores_line_endings() {
 }
 
 /// Rolls out `file`, and kills the rollout after the first change that makes `is_due` true.
-fn interrupt(new_model: impl Fn() -> Model, file: &str, is_due: impl Fn(&State) -> bool) -> Model {
+pub fn interrupt(
+    new_model: impl Fn() -> Model,
+    file: &str,
+    is_due: impl Fn(&State) -> bool,
+) -> Model {
     let reference = new_model();
     let earlier = reference.state().changes.len();
     let _ = roll_out_with(&reference, file, &Options::default(), FORCE);
@@ -499,6 +503,75 @@ fn interrupted_file_that_every_node_ran_with_is_restored() {
         "is back",
     );
     assert!(is_everywhere(&model.state()));
+}
+
+#[test]
+fn interrupted_file_is_restored_although_its_work_was_still_starting() {
+    let is_everywhere = |state: &State| state.hosts.values().all(|host| host.runs(&with(SETTING)));
+    let model = interrupt(|| Model::new(OLD), &with(SETTING), is_everywhere);
+    model.state().restart_slow_work();
+
+    let result = roll_out(&model, &with(&format!("{HEALTH}\n{CRASHES}")));
+    assert_fails(result, Exit::Unavailable, "is back");
+    assert!(is_everywhere(&model.state()));
+}
+
+#[test]
+fn node_that_has_tried_a_harmful_file_runs_the_previous_one_again() {
+    let bad = with(&format!("health.http: {BAD_URL}"));
+    for tried in [&bad, &format!("{bad}\n{SETTING}")] {
+        let model = Model::new(OLD);
+        model.write("c", CONFIG, tried);
+        model.edit("c", |host| host.start(Duration::ZERO));
+        model.write("c", CONFIG, &bad);
+
+        let result = roll_out_with(&model, &bad, &Options::default(), FORCE);
+        assert_fails(result, Exit::Unavailable, "is back on a, b and c.");
+        assert_busy_cluster_runs(&model.state(), OLD);
+    }
+}
+
+#[test]
+fn edit_in_place_survives_an_interruption_and_an_undo() {
+    let file = with(SETTING);
+    let edited_cluster = || {
+        let model = Model::new(OLD);
+        model.write("a", CONFIG, &file);
+        model
+    };
+    let previous = NewFile::parse(Path::new("copy.previous"), OLD.into(), false).unwrap();
+    let reference = interrupt(edited_cluster, &file, |state| state.hosts["a"].runs(&file));
+    let last_request = reference.state().requests;
+
+    fail_every_step(
+        || {
+            let model = edited_cluster();
+            model.state().fault = Some((last_request, Fault::Interrupts));
+            roll_out_with(&model, &file, &Options::default(), FORCE).unwrap_err();
+            model.state().requests = 0;
+            model.state().changes.clear();
+            model
+        },
+        |model| model.run(|| config::run(model, &Options::default(), &previous, FORCE)),
+        |state, _, result| {
+            result.unwrap();
+            assert_busy_cluster_runs(state, OLD);
+            assert_eq!(state.hosts["a"].files[&format!("{CONFIG}.undone")], file);
+        },
+    );
+}
+
+#[test]
+fn new_order_that_was_copied_everywhere_is_not_skipped() {
+    let file = OLD.replace("a, b, c", "c, b, a");
+    let model = Model::new(OLD);
+    for name in ["a", "b", "c"] {
+        model.write(name, CONFIG, &file);
+    }
+
+    assert_fails(roll_out(&model, &file), Exit::Refused, "add `--force`");
+    roll_out_with(&model, &file, &Options::default(), FORCE).unwrap();
+    assert_busy_cluster_runs(&model.state(), &file);
 }
 
 #[test]
@@ -636,5 +709,21 @@ fn each_changed_machine_has_one_record() {
     let hash = crate::config::parse(&with(SETTING)).unwrap().config.hash;
     for host in model.state().hosts.values() {
         assert_eq!(host.journal, [format!("rollout config {hash}")]);
+    }
+}
+
+#[test]
+fn undo_needs_force_only_if_most_voters_were_left_out() {
+    let previous = NewFile::parse(Path::new("copy.previous"), OLD.into(), false).unwrap();
+    for (left_out, needs_force) in [(&["c"][..], false), (&["b", "c"], true)] {
+        let model = Model::new(OLD);
+        roll_out_with(&model, &with(SETTING), &without(left_out), Overrides::default()).unwrap();
+
+        let undo = |overrides| {
+            model.run(|| config::run(&model, &Options::default(), &previous, overrides))
+        };
+        assert_eq!(undo(Overrides::default()).is_err(), needs_force, "{left_out:?}");
+        undo(FORCE).unwrap();
+        assert_busy_cluster_runs(&model.state(), OLD);
     }
 }

@@ -3,9 +3,9 @@
 use core::time::Duration;
 
 use super::config::{
-    ALLOW_OUTAGE, FORCE, HEALTH, OLD, SETTING, restarts, roll_out, roll_out_with, with,
+    ALLOW_OUTAGE, FORCE, HEALTH, OLD, SETTING, interrupt, restarts, roll_out, roll_out_with, with,
 };
-use super::model::{BAD_URL, Model, Quirk, assert_fails};
+use super::model::{BAD_URL, CONFIG, Model, Quirk, assert_fails, without};
 use crate::exit::Exit;
 use crate::rollout::Options;
 use crate::rollout::cluster::Role;
@@ -83,8 +83,7 @@ fn lock_that_does_not_move_stops_the_restart() {
 fn work_that_is_starting_is_awaited_unless_forced() {
     let starting_cluster = || {
         let model = Model::new(&with(HEALTH));
-        model.state().start_time = Duration::from_secs(25);
-        model.state().elect(Some("a"));
+        model.state().restart_slow_work();
         model
     };
 
@@ -144,4 +143,85 @@ fn leader_that_unexpectedly_has_no_work_is_no_success() {
     without_program(&model, &["c", "d", "e"]);
     model.state().unexpected_successor = Some("c");
     assert_fails(roll_out(&model, &with(SETTING)), Exit::Unavailable, "c leads, but has no work");
+}
+
+#[test]
+fn removing_the_virtual_ip_needs_force() {
+    for (has_program, rest) in [(true, ""), (false, "hooks.on_gain: [/bin/true]"), (true, HEALTH)] {
+        let file = with(&format!("address: 10.0.0.100\n{rest}"));
+        let misspelt = file.replace("address", "adress");
+        let model = Model::new(&file);
+        if !has_program {
+            without_program(&model, &["a", "b", "c"]);
+        }
+
+        assert_fails(roll_out(&model, &misspelt), Exit::Refused, "lose its virtual IP");
+        roll_out(&model, &file.replace(".100", ".101")).unwrap();
+        roll_out_with(&model, &misspelt, &Options::default(), FORCE).unwrap();
+    }
+}
+
+#[test]
+fn work_stays_guarded_while_its_virtual_ip_is_removed() {
+    let model = Model::new(&with("address: 10.0.0.100"));
+    let result = roll_out_with(&model, &bad_check(), &Options::default(), FORCE);
+    assert_fails(result, Exit::Unavailable, "The previous file is back");
+}
+
+fn followers_whose_work_fails() -> Model {
+    let model = with_quirk("b", Quirk::WorkFails);
+    model.edit("c", |host| host.quirk = Some(Quirk::WorkFails));
+    model
+}
+
+#[test]
+fn file_that_leaves_the_leader_without_a_successor_is_undone() {
+    let file = with(SETTING);
+    let interrupted = interrupt(followers_whose_work_fails, &file, |state| {
+        state.hosts["b"].runs(&file) && state.hosts["c"].runs(&file)
+    });
+
+    for model in [followers_whose_work_fails(), interrupted] {
+        let failure = roll_out(&model, &file).unwrap_err();
+        assert!(failure.message.contains("fails on b and c with the new file"), "{failure:?}");
+        assert!(!failure.message.contains("--allow-outage"), "{failure:?}");
+        assert!(model.state().hosts.values().all(|host| host.runs(OLD)));
+    }
+}
+
+#[test]
+fn outage_is_not_advised_for_a_file_that_has_failed_in_a_trial() {
+    let model = followers_whose_work_fails();
+    for name in ["b", "c"] {
+        model.write(name, CONFIG, &with(SETTING));
+        model.edit(name, |host| {
+            host.restarts += 1;
+            host.start(Duration::ZERO);
+        });
+    }
+
+    let failure = roll_out_with(&model, &with(SETTING), &Options::default(), FORCE).unwrap_err();
+    assert!(failure.message.contains("fails on b and c with the new file"), "{failure:?}");
+    assert!(!failure.message.contains("--allow-outage"), "{failure:?}");
+}
+
+#[test]
+fn outage_is_not_advised_if_the_undo_fails() {
+    let model = Model::new(OLD);
+    for name in ["d", "e"] {
+        model.add(name, Role::Voter, OLD);
+    }
+    model.edit("e", |host| host.process = None);
+    model.state().crashes_at_step_down = Some("d");
+
+    let failure = roll_out_with(&model, &bad_check(), &without(&["d", "e"]), FORCE).unwrap_err();
+    assert!(failure.message.contains("failed too") && failure.message.contains("cannot spare"));
+    assert!(!failure.message.contains("--allow-outage"), "{failure:?}");
+}
+
+#[test]
+fn summary_says_if_the_work_does_not_serve() {
+    let model = Model::new(&bad_check());
+    roll_out(&model, &format!("{}\n{SETTING}", bad_check())).unwrap();
+    assert!(model.state().output.contains("b leads, but its work does not serve"));
 }

@@ -2,16 +2,19 @@
 //!
 //! The seed determines the events and the numbers of the requests that fail. Machines are served in
 //! parallel, so the request that has a number may vary, and a violation is shown with its transcript.
+//!
+//! The rules judge exit statuses and the state of the machines. Of the output, they read only which nodes
+//! a summary names, so that rewording a message cannot disable one.
 
 use core::time::Duration;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use ringrift_client::api::summary::WorkState;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::model::{BAD_URL, CONFIG, CRASHES, Fault, Host, KEYS, Model, Quirk, State, ring};
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::rollout::Options;
 use crate::rollout::cluster::Role;
 use crate::rollout::config::{self, NewFile, Overrides};
@@ -32,6 +35,8 @@ type Mishap = Option<(usize, Fault)>;
 enum Change {
     Setting,
     Comment,
+    /// Only the order of `voters`.
+    Order,
     Crash,
     BadCheck,
 }
@@ -55,11 +60,50 @@ enum Event {
         name: &'static str,
         restarts: bool,
     },
+    Trial(Trial),
+    /// Copies a file with another order of `voters` to every machine, and then rolls it out.
+    ReorderInPlace,
+    /// Restarts the leader's work, which from now on is slow to start.
+    RestartWork,
     Stop(&'static str),
     Hide(&'static str, Quirk),
     RemoveProgram(&'static str),
     /// Brings back the nodes that are stopped or hidden, and the program.
     Recover,
+}
+
+/// An operator edits one machine's file in place, and rolls that file out.
+#[derive(Clone, Copy, Debug)]
+struct Trial {
+    name: &'static str,
+    change: Change,
+    /// Whether the operator first restarts that node by hand.
+    restarts: bool,
+    mishap: Mishap,
+    /// Whether an unfinished rollout is undone as the manual says, rather than repeated.
+    abandons: bool,
+}
+
+/// What a command has done.
+struct Outcome {
+    /// Its exit status, if it has failed.
+    failure: Option<Exit>,
+    /// Whether a fault was injected into it.
+    was_disturbed: bool,
+    /// What it has printed after its last request.
+    summary: String,
+    /// The configuration files that it has installed, with their machines.
+    installs: Vec<(&'static str, String)>,
+}
+
+impl Outcome {
+    /// Returns whether a line of the summary is about this node alone. `a` is never stopped or hidden.
+    fn singles_out(&self, name: &str) -> bool {
+        self.summary.lines().any(|line| {
+            let words = line.split(|c: char| !c.is_alphanumeric());
+            words.filter(|word| NAMES[1..].contains(word)).collect::<BTreeSet<_>>() == [name].into()
+        })
+    }
 }
 
 fn mishap(requests: usize) -> impl Strategy<Value = Mishap> {
@@ -70,8 +114,17 @@ fn mishap(requests: usize) -> impl Strategy<Value = Mishap> {
 fn event() -> impl Strategy<Value = Event> {
     use prop::sample::select;
     let change = select(
-        &[Change::Setting, Change::Setting, Change::Comment, Change::Crash, Change::BadCheck][..],
+        &[
+            Change::Setting,
+            Change::Setting,
+            Change::Comment,
+            Change::Order,
+            Change::Crash,
+            Change::BadCheck,
+        ][..],
     );
+    let tried = select(&[Change::Setting, Change::Order, Change::BadCheck][..]);
+    let trial = (select(&NAMES[..]), tried, any::<bool>(), mishap(170), any::<bool>());
     let other = || select(&["b", "c", "w", "w"][..]);
     let quirk = select(&[Quirk::Container, Quirk::CutOffContainer, Quirk::Frozen][..]);
     prop_oneof![
@@ -81,6 +134,11 @@ fn event() -> impl Strategy<Value = Event> {
         1 => mishap(170).prop_map(Event::Undo),
         3 => (any::<bool>(), mishap(70)).prop_map(|(is_new, mishap)| Event::Rotate { is_new, mishap }),
         2 => (select(&NAMES[..]), any::<bool>()).prop_map(|(name, restarts)| Event::Edit { name, restarts }),
+        3 => trial.prop_map(|(name, change, restarts, mishap, abandons)| {
+            Event::Trial(Trial { name, change, restarts, mishap, abandons })
+        }),
+        1 => Just(Event::ReorderInPlace),
+        3 => Just(Event::RestartWork),
         1 => other().prop_map(Event::Stop),
         1 => (other(), quirk).prop_map(|(name, quirk)| Event::Hide(name, quirk)),
         1 => select(&["a", "b"][..]).prop_map(Event::RemoveProgram),
@@ -103,6 +161,8 @@ struct History {
     missed: Vec<String>,
     /// Whether a rollout with `--force` is unfinished.
     is_forced: bool,
+    /// The file of the current trial.
+    tried: Option<String>,
 }
 
 impl History {
@@ -120,6 +180,7 @@ impl History {
             fallbacks: NAMES.map(|name| (name, vec![BASE.to_owned()])).into(),
             missed: Vec::new(),
             is_forced: false,
+            tried: None,
         }
     }
 
@@ -138,6 +199,9 @@ impl History {
             Event::Undo(mishap) => self.undo(mishap)?,
             Event::Rotate { is_new, mishap } => self.rotate(is_new, mishap)?,
             Event::Edit { name, restarts } => self.edit(name, restarts),
+            Event::Trial(trial) => self.try_out(trial)?,
+            Event::ReorderInPlace => self.reorder_in_place()?,
+            Event::RestartWork => self.model.state().restart_slow_work(),
             Event::Stop(name) => self.disturb(name, |host| host.process = None),
             Event::Hide(name, quirk) => self.disturb(name, |host| host.quirk = Some(quirk)),
             Event::RemoveProgram(keeper) => self.remove_program(keeper),
@@ -152,6 +216,15 @@ impl History {
         match change {
             Change::Setting => setting,
             Change::Comment => format!("{}# comment {}\n", self.installed, self.serial),
+            Change::Order => {
+                let reordered = self.installed.replace("[c, b, a]", "[a, b, c]");
+                let file = if reordered == self.installed {
+                    self.installed.replace("[a, b, c]", "[c, b, a]")
+                } else {
+                    reordered
+                };
+                format!("{file}# order {}\n", self.serial)
+            }
             Change::Crash => format!("{setting}{CRASHES}\n"),
             Change::BadCheck => format!("{setting}health.http: {BAD_URL}\n"),
         }
@@ -161,18 +234,42 @@ impl History {
         self.model.state().hosts.iter().map(|(name, host)| (*name, host.files.clone())).collect()
     }
 
-    /// Runs a command, and returns whether it has succeeded and all that it has printed.
-    fn run(&self, mishap: Mishap, command: impl FnOnce() -> Result<(), Failure>) -> (bool, String) {
+    /// Returns the machines on which a rollout is unfinished.
+    fn marked_machines(&self) -> Vec<&'static str> {
+        let marker = format!("{CONFIG}.rollout");
+        let files = self.files();
+        NAMES.into_iter().filter(|name| files[name].contains_key(&marker)).collect()
+    }
+
+    /// Returns whether every node runs the last file that has been rolled out, and could serve with it.
+    fn is_settled(&self) -> bool {
+        let is_unfinished = !self.marked_machines().is_empty();
+        let state = self.model.state();
+        let is_current = |host: &Host| {
+            host.answers()
+                && host.has_program
+                && host.files[CONFIG] == self.installed
+                && host.has_settings_of(&self.installed)
+        };
+        !is_unfinished && is_serving(&state) && state.hosts.values().all(is_current)
+    }
+
+    fn run(&self, mishap: Mishap, command: impl FnOnce() -> Result<(), Failure>) -> Outcome {
         let requests = self.model.state().requests;
-        let start = self.model.state().output.len();
         self.model.state().fault = mishap.map(|(offset, fault)| (requests + offset, fault));
         let result = self.model.run(command);
 
         let mut state = self.model.state();
+        let summary = state.output[state.summary_start..].to_owned();
         if let Err(failure) = &result {
             state.output += &format!("error: {failure}\n");
         }
-        (result.is_ok(), state.output[start..].to_owned())
+        Outcome {
+            failure: result.err().map(|failure| failure.exit),
+            was_disturbed: mishap.is_some_and(|(offset, _)| requests + offset <= state.requests),
+            summary,
+            installs: core::mem::take(&mut state.installs),
+        }
     }
 
     /// Runs `rollout config`, checks its rules, and returns whether it has succeeded.
@@ -183,24 +280,29 @@ impl History {
         force: bool,
         mishap: Mishap,
     ) -> Result<bool, TestCaseError> {
-        self.note_common_file(file);
+        // With `--force`, a rollout does not wait to see whether work that is starting will serve.
+        let is_blind = force && self.model.state().is_work_starting();
+        let was_serving = is_serving(&self.model.state()) && !is_blind;
+        self.note_common_file(file, was_serving);
         let before = self.files();
-        let was_serving = is_serving(&self.model.state());
         let new_file = NewFile::parse(Path::new(path), file.into(), false).unwrap();
         let overrides = Overrides { force, allow_outage: false };
-        let (has_succeeded, output) = self
+        let outcome = self
             .run(mishap, || config::run(&self.model, &Options::default(), &new_file, overrides));
 
-        self.check_silent_nodes(&before, CONFIG, has_succeeded, &output)?;
-        self.check_force(&before, force, &output)?;
-        if has_succeeded {
-            self.check_success(file, was_serving, &output)?;
-        } else if output.contains("The previous file is back") {
-            self.check_restoration(&output)?;
+        let has_succeeded = outcome.failure.is_none();
+        let is_unfinished = !self.marked_machines().is_empty();
+        self.check_silent_nodes(&before, CONFIG, &outcome)?;
+        self.check_edits_are_kept(&before, force)?;
+        match outcome.failure {
+            None => self.check_success(file, was_serving, &outcome)?,
+            Some(Exit::Refused) if !force && !outcome.was_disturbed => {
+                self.check_refusal(file, &new_file)?;
+            }
+            Some(_) if !is_unfinished => self.check_restoration(file, was_serving, &outcome)?,
+            Some(_) => {}
         }
 
-        let is_unfinished =
-            self.files().values().flatten().any(|(path, _)| path.ends_with(".rollout"));
         self.is_forced = (self.is_forced || force) && is_unfinished;
         if has_succeeded {
             file.clone_into(&mut self.installed);
@@ -213,7 +315,7 @@ impl History {
     }
 
     /// Makes a file the one to restore if every node has run with it, unless it is rolled out `next`.
-    fn note_common_file(&mut self, next: &str) {
+    fn note_common_file(&mut self, next: &str, is_serving: bool) {
         let state = self.model.state();
         let file = &state.hosts["b"].files[CONFIG];
         let has_file = |name: &str| {
@@ -231,7 +333,7 @@ impl History {
         // A rollout cannot see a worker that is down, nor tell why the work does not serve. It may then
         // come to either conclusion.
         let is_certain = file != next
-            && is_serving(&state)
+            && is_serving
             && NAMES.into_iter().all(|name| has_file(name) && state.hosts[name].answers());
         if NAMES[..3]
             .iter()
@@ -246,13 +348,7 @@ impl History {
         }
     }
 
-    fn check_silent_nodes(
-        &self,
-        before: &Files,
-        path: &str,
-        has_succeeded: bool,
-        output: &str,
-    ) -> Verdict {
+    fn check_silent_nodes(&self, before: &Files, path: &str, outcome: &Outcome) -> Verdict {
         let state = self.model.state();
         for (name, host) in
             state.hosts.iter().filter(|(_, host)| !host.answers() && !host.has_failed)
@@ -262,55 +358,63 @@ impl History {
                 !has_changed || host.quirk != Some(Quirk::Container),
                 "a live member that does not answer was changed"
             );
-            let is_named = output.contains(&format!("{name} does not answer, so only its"));
             prop_assert!(
-                !has_changed || !has_succeeded || is_named,
+                !has_changed || outcome.failure.is_some() || outcome.singles_out(name),
                 "the summary omits a silent node"
             );
         }
         Ok(())
     }
 
-    fn check_force(&self, before: &Files, force: bool, output: &str) -> Verdict {
+    fn check_edits_are_kept(&self, before: &Files, force: bool) -> Verdict {
         let after = self.files();
-        let edited: Vec<_> =
-            NAMES.into_iter().filter(|name| before[name][CONFIG].contains(EDIT)).collect();
-        let is_overwritten = edited.iter().any(|name| after[name][CONFIG] != before[name][CONFIG]);
+        let mut edited = NAMES.into_iter().filter(|name| before[name][CONFIG].contains(EDIT));
+        let is_overwritten = edited.any(|name| after[name][CONFIG] != before[name][CONFIG]);
         prop_assert!(
             !is_overwritten || force || self.is_forced,
             "an edit was overwritten without --force"
         );
-
-        let is_explained = !edited.is_empty() || self.missed.len() > 1;
-        prop_assert!(
-            !output.contains("installed files differ") || is_explained,
-            "--force was demanded without an edit"
-        );
         Ok(())
     }
 
-    fn check_success(&self, file: &str, was_serving: bool, output: &str) -> Verdict {
+    /// Checks that `--force` would not have helped, unless there is something to force.
+    fn check_refusal(&self, file: &str, new_file: &NewFile) -> Verdict {
+        let is_edited = self.files().values().any(|files| files[CONFIG].contains(EDIT));
+        if is_edited || self.missed.len() > 1 || file.contains(BAD_URL) {
+            return Ok(());
+        }
+
+        let options = Options { dry_run: true, ..Options::default() };
+        let overrides = Overrides { force: true, allow_outage: false };
+        let forced = self.run(None, || config::run(&self.model, &options, new_file, overrides));
+        prop_assert!(forced.failure.is_some(), "--force was demanded without an edit");
+        Ok(())
+    }
+
+    fn check_success(&self, file: &str, was_serving: bool, outcome: &Outcome) -> Verdict {
         let state = self.model.state();
         for (name, host) in state.hosts.iter().filter(|(name, _)| state.is_alive(name)) {
-            let is_skipped = output.contains(&format!("Skipped {name}:"));
             prop_assert!(
                 host.has_settings_of(file),
                 "status 0, but a live node lacks the settings"
             );
             prop_assert!(
-                host.files[CONFIG] == file || is_skipped,
+                host.files[CONFIG] == file || (*name == "w" && outcome.singles_out(name)),
                 "status 0, but a live node lacks the file"
             );
         }
         prop_assert!(is_serving(&state) || !was_serving, "status 0, but the work no longer serves");
-        prop_assert!(
-            is_serving(&state) || !output.contains("its work serves"),
-            "the summary says that the work serves"
-        );
         Ok(())
     }
 
-    fn check_restoration(&self, output: &str) -> Verdict {
+    /// Checks a failed rollout of `file` that has left nothing unfinished, if it has put any file back.
+    fn check_restoration(&self, file: &str, was_serving: bool, outcome: &Outcome) -> Verdict {
+        let undone = outcome.installs.iter().filter(|(_, installed)| installed != file);
+        let restored: Vec<&str> = undone.map(|(name, _)| *name).collect();
+        if restored.is_empty() {
+            return Ok(());
+        }
+
         let state = self.model.state();
         for (name, host) in &state.hosts {
             let file = &host.files[CONFIG];
@@ -319,15 +423,74 @@ impl History {
                 !is_seen || self.fallbacks[name].contains(file),
                 "a failed rollout left the wrong file"
             );
-            let is_applied = !host.answers() || file.contains(EDIT) || host.has_settings_of(file);
+            let is_untouched_edit = !restored.contains(name) && self.is_edit(file);
+            let is_applied = !host.answers() || is_untouched_edit || host.has_settings_of(file);
             prop_assert!(is_applied, "the restored file is not in effect");
         }
+
+        let has_all_programs = state.hosts.values().all(|host| host.has_program);
+        let is_file_sound = state.hosts.values().all(|host| !host.files[CONFIG].contains(BAD_URL));
         prop_assert!(
-            is_serving(&state)
-                || output.contains("has not helped")
-                || !output.contains("no longer is"),
-            "the summary conceals that the work is down"
+            is_serving(&state) || !(was_serving && has_all_programs && is_file_sound),
+            "the files are back, but the work no longer serves"
         );
+        Ok(())
+    }
+
+    fn is_edit(&self, file: &str) -> bool {
+        file.contains(EDIT) || self.tried.as_deref() == Some(file)
+    }
+
+    /// Runs a trial to its end, and checks that its file is either everywhere, or taken back and kept.
+    fn try_out(&mut self, Trial { name, change, restarts, mishap, abandons }: Trial) -> Verdict {
+        if !self.is_settled() || self.model.state().is_work_starting() {
+            return Ok(());
+        }
+
+        let original = self.installed.clone();
+        let file = self.file_with(change);
+        self.model.write(name, CONFIG, &file);
+        if restarts {
+            self.model.edit(name, |host| host.start(Duration::ZERO));
+        }
+        self.tried = Some(file.clone());
+        self.fallbacks.insert(name, vec![original.clone(), file.clone()]);
+
+        self.roll_out(CONFIG, &file, true, mishap)?;
+        if let Some(reached) = self.marked_machines().first() {
+            if abandons {
+                let path = format!("{CONFIG}.previous");
+                let previous = self.files()[reached][&path].clone();
+                prop_assert!(previous == original, "an undo would install another file");
+                prop_assert!(self.roll_out(&path, &previous, true, None)?, "the undo has failed");
+            } else {
+                self.roll_out(CONFIG, &file, true, None)?;
+            }
+        }
+        let is_kept = self.files().values().flatten().any(|(_, contents)| *contents == file);
+        prop_assert!(is_kept, "no machine has the file that was taken back");
+
+        // The operator reverts an edit that has got no further than its own machine.
+        self.tried = None;
+        let files = self.files();
+        if NAMES.into_iter().all(|other| (files[other][CONFIG] == file) == (other == name)) {
+            self.model.write(name, CONFIG, &original);
+            self.model.edit(name, |host| host.start(Duration::ZERO));
+            self.fallbacks.insert(name, vec![original]);
+        }
+        Ok(())
+    }
+
+    fn reorder_in_place(&mut self) -> Verdict {
+        if !self.is_settled() {
+            return Ok(());
+        }
+
+        let file = self.file_with(Change::Order);
+        for name in NAMES {
+            self.model.write(name, CONFIG, &file);
+        }
+        prop_assert!(self.roll_out(CONFIG, &file, true, None)?, "a new order was not applied");
         Ok(())
     }
 
@@ -359,23 +522,18 @@ impl History {
         let has_key = |host: &Host| {
             host.process.as_ref().is_some_and(|process| process.gossip.keys == expected)
         };
-        let was_in_use = self.model.state().hosts.values().all(has_key);
 
         let new_key = NewKey::parse(Path::new("new.key"), self.key.as_bytes()).unwrap();
         let names = NAMES.map(|name| name.parse().unwrap());
-        let (has_succeeded, output) =
+        let outcome =
             self.run(mishap, || key::run(&self.model, &Options::default(), &new_key, &names));
 
-        self.check_silent_nodes(&before, KEYS, has_succeeded, &output)?;
-        if has_succeeded {
+        self.check_silent_nodes(&before, KEYS, &outcome)?;
+        if outcome.failure.is_none() {
             let state = self.model.state();
             for (_, host) in state.hosts.iter().filter(|(name, _)| state.is_alive(name)) {
                 prop_assert!(has_key(host), "status 0, but a live node has another key");
             }
-            prop_assert!(
-                !was_in_use || output.contains("revoked nothing"),
-                "the key in use is reported as new"
-            );
         }
         Ok(())
     }
@@ -387,7 +545,9 @@ impl History {
             return;
         }
 
-        self.note_common_file("");
+        let was_serving = is_serving(&self.model.state());
+        let is_starting = self.model.state().is_work_starting();
+        self.note_common_file("", was_serving && !is_starting);
         let file = format!("{}{EDIT}\n", self.file_with(Change::Setting));
         self.model.write(name, CONFIG, &file);
         if restarts {
@@ -433,7 +593,7 @@ fn is_serving(state: &State) -> bool {
 }
 
 proptest! {
-    // `PROPTEST_CASES` runs more histories.
+    // `PROPTEST_CASES` runs more histories, and `PROPTEST_RNG_SEED` other ones.
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::config::{self, Config, Probe};
+use crate::config::{self, Activation, Config, Probe, Scope};
 use crate::exit::{Exit, Failure};
 use crate::net::encryption::keyring::Keyring;
 use crate::rollout::Options;
@@ -83,6 +83,8 @@ pub enum Quirk {
     Unheard,
     /// It fails its own health check once it has restarted with a new file.
     Unhealthy,
+    /// Its work has failed once it has restarted with a new file, so it may not lead.
+    WorkFails,
 }
 
 pub struct Host {
@@ -149,7 +151,11 @@ pub struct State {
     disconnected: Vec<&'static str>,
     pub logins: Vec<String>,
     pub read_paths: Vec<String>,
+    /// Each configuration file that a rollout has installed, with its machine.
+    pub installs: Vec<(&'static str, String)>,
     pub output: String,
+    /// The length of `output` at the last request. What follows it is a summary.
+    pub summary_start: usize,
 }
 
 #[derive(Clone)]
@@ -256,6 +262,7 @@ impl Host {
             Config { hash: process.config.hash.clone(), ..Config::clone(&parse(file)) };
         if self.role == Role::Worker {
             config.health.clone_from(&process.config.health);
+            config.voters.clone_from(&process.config.voters);
         }
         config == *process.config
     }
@@ -325,7 +332,9 @@ impl State {
 
     fn successor(&self, of: &str) -> Option<&'static str> {
         self.voters().find(|name| {
-            *name != of && self.is_alive(name) && self.hosts[name].drained_at.is_none()
+            let host = &self.hosts[name];
+            let may_lead = host.drained_at.is_none() && !host.has_since_restart(Quirk::WorkFails);
+            *name != of && self.is_alive(name) && may_lead
         })
     }
 
@@ -333,6 +342,16 @@ impl State {
         self.work_moves += u32::from(leader.is_some());
         self.work_started_at = self.now;
         self.leader = leader;
+    }
+
+    /// Restarts the leader's work, which from now on is slow to start.
+    pub fn restart_slow_work(&mut self) {
+        self.start_time = Duration::from_secs(25);
+        self.work_started_at = self.now;
+    }
+
+    pub fn is_work_starting(&self) -> bool {
+        self.now - self.work_started_at < self.start_time
     }
 
     fn service_successor(&self) -> Option<usize> {
@@ -420,6 +439,8 @@ impl State {
             if other_host.role == Role::Voter {
                 let ineligible = if other_host.has_since_restart(Quirk::Unhealthy) {
                     Some("unhealthy".to_owned())
+                } else if other_host.has_since_restart(Quirk::WorkFails) {
+                    Some("work_failed".to_owned())
                 } else {
                     other_host.drained_at.map(|_| "drained".to_owned())
                 };
@@ -429,9 +450,8 @@ impl State {
             }
         }
 
-        let Config { hash, voters, .. } = Config::clone(&process.config);
-        let on_disk = Config { hash, voters, ..Config::clone(&parse(&host.files[CONFIG])) };
-        if on_disk != *process.config {
+        let running = process.config.with_active_keys(&process.gossip);
+        if running.activation(&parse(&host.files[CONFIG]), Scope::Voter) != Activation::Nothing {
             status.problems.push(Problem { code: "file_changed".to_owned(), ..Problem::default() });
         }
         Ok(status)
@@ -455,7 +475,7 @@ impl State {
     fn summary(&self, leader: &str) -> Summary {
         let age = self.now - self.work_started_at;
         let state =
-            if age < self.start_time { WorkState::Unhealthy } else { self.work_state(leader) };
+            if self.is_work_starting() { WorkState::Unhealthy } else { self.work_state(leader) };
         let setup =
             |name| WorkSetup { has_exec: self.hosts[name].has_program, ..WorkSetup::default() };
         let work = WorkSummary {
@@ -605,7 +625,11 @@ impl State {
                 }
             }
             Request::Write { path, contents, .. } => {
-                host.files.insert(path.to_owned(), String::from_utf8(contents.to_vec()).unwrap());
+                let contents = String::from_utf8(contents.to_vec()).unwrap();
+                if path == CONFIG {
+                    self.installs.push((name, contents.clone()));
+                }
+                host.files.insert(path.to_owned(), contents);
             }
             Request::Remove(path) => drop(host.files.remove(path)),
             _ => unreachable!(),
@@ -701,6 +725,7 @@ impl ModelSession {
         }
 
         state.requests += 1;
+        state.summary_start = state.output.len();
         let fault =
             state.fault.filter(|(number, _)| *number == state.requests).map(|(_, fault)| fault);
         if fault == Some(Fault::Fails) {
