@@ -1,8 +1,8 @@
 //! Measures the time from starting five nodes to the first 200 response to `GET /leader`.
 //!
 //! The nodes start with empty stores, after a clean shutdown, or after all were killed during a
-//! lease. In the last case their promises still hold, and the new leader has to wait for them to
-//! expire.
+//! lease. In the last case their promises still hold, but the restarted leader releases those that were
+//! made to its dead process, so the new leader need not wait for them to expire.
 
 use core::time::Duration;
 use rustix::process::Signal;

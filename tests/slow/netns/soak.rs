@@ -132,15 +132,16 @@ fn sample(cluster: &Cluster, node: usize, at: Duration) -> Option<Sample> {
 /// times out.
 fn assert_no_growth(samples: &[Sample], duration: Duration) {
     for node in LONG_LIVED {
-        let usage = |from: f64, to: f64| {
-            let (from, to) = (duration.mul_f64(from), duration.mul_f64(to));
-            let window = samples
-                .iter()
-                .filter(|sample| sample.node == node && sample.at >= from && sample.at <= to);
-            let resident = window.clone().map(|sample| sample.resident_kb).max();
-            resident.zip(window.map(|sample| sample.files).min())
+        let window = |from: f64, to: f64| {
+            let period = duration.mul_f64(from)..=duration.mul_f64(to);
+            samples.iter().filter(move |sample| sample.node == node && period.contains(&sample.at))
         };
-        let (Some(early), Some(late)) = (usage(0.1, 0.3), usage(0.8, 2.0)) else {
+        let memory = |from, to| window(from, to).map(|sample| sample.resident_kb).max();
+        let files = |from, to| window(from, to).map(|sample| sample.files).min();
+
+        let early = memory(0.1, 0.2).zip(files(0.1, 0.3));
+        let late = memory(0.9, 2.0).zip(files(0.8, 2.0));
+        let (Some(early), Some(late)) = (early, late) else {
             println!("voter {node}: the soak was too short to compare");
             continue;
         };

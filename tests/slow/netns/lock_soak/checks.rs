@@ -144,8 +144,8 @@ fn could_not_report(history: &History, runner: &Client, rerun: &Client) -> bool 
     };
     // An isolated leader leads until its lease ends. An explicit TTL can expire before that, and the
     // lock then goes to a waiter on the leader's own machine.
-    let expired_at_leader = |Outage { machine, period, hit_leader }: &Outage| {
-        *hit_leader
+    let expired_at_leader = |Outage { machine, period, leader_lease_secs }: &Outage| {
+        leader_lease_secs.is_some_and(|lease_secs| runner.ttl_secs < lease_secs)
             && *machine == rerun.machine
             && !runner.has_default_ttl
             && period.end - period.start >= runner.max_outage_secs
@@ -291,7 +291,7 @@ fn only_runner_outage_excuses_rerun() {
         };
         let mut history = History::default();
         history.clients = vec![run(0, 10.0), run(1, 20.0)];
-        history.outages = vec![Outage { machine, period, hit_leader: false }];
+        history.outages = vec![Outage { machine, period, leader_lease_secs: None }];
         violations(&history).is_empty()
     };
     assert!(is_excused(0, 10.5..19.0));
@@ -301,22 +301,25 @@ fn only_runner_outage_excuses_rerun() {
 }
 
 #[test]
-fn leader_outage_excuses_rerun_only_beyond_an_explicit_ttl() {
-    let is_excused = |leader: usize, period: Range<f64>, has_default_ttl: bool| {
+fn leader_outage_excuses_rerun_only_beyond_an_explicit_ttl_below_the_lease() {
+    let is_excused = |leader: usize, period: Range<f64>, has_default_ttl: bool, lease_secs: f64| {
         let run = |machine: usize, at: f64| Client {
             machine,
             has_default_ttl,
+            ttl_secs: 4.0,
             max_outage_secs: 2.8,
             start: Some(Start { at, token: machine as u64 }),
             finished: Some(at + 1.0),
             ..Client::default()
         };
         let mut history = History::default();
-        history.outages = vec![Outage { machine: leader, period, hit_leader: true }];
+        history.outages =
+            vec![Outage { machine: leader, period, leader_lease_secs: Some(lease_secs) }];
         could_not_report(&history, &run(0, 10.0), &run(1, 20.0))
     };
-    assert!(is_excused(1, 10.5..19.0, false));
-    assert!(!is_excused(1, 10.5..19.0, true), "the default TTL");
-    assert!(!is_excused(1, 10.5..12.0, false), "an outage within the TTL");
-    assert!(!is_excused(2, 10.5..19.0, false), "a rerun that the leader could not hear");
+    assert!(is_excused(1, 10.5..19.0, false, 6.0));
+    assert!(!is_excused(1, 10.5..19.0, true, 6.0), "the default TTL");
+    assert!(!is_excused(1, 10.5..19.0, false, 2.0), "a TTL that outlasts the lease");
+    assert!(!is_excused(1, 10.5..12.0, false, 6.0), "an outage within the TTL");
+    assert!(!is_excused(2, 10.5..19.0, false, 6.0), "a rerun that the leader could not hear");
 }

@@ -87,6 +87,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Default)]
 struct Round {
     leader: usize,
+    /// The length of its lease before it failed, in seconds.
+    lease_secs: f64,
     /// The machines that are down or cut off, and since when.
     outages: Vec<(usize, f64)>,
     /// The links that drop everything, as (receiver, sender).
@@ -173,6 +175,11 @@ impl Soak {
 
     fn inject_on(&mut self, machine: usize, kind: FaultKind, round: &mut Round) {
         let leader = round.leader;
+        if !round.affects(leader) {
+            let status = self.machines.cluster.status(leader);
+            round.lease_secs = round.lease_secs.max(status.0["lease_length"].as_f64().unwrap());
+        }
+
         let detail = match kind {
             FaultKind::KillNode => {
                 round.outages.push((machine, now()));
@@ -251,8 +258,8 @@ impl Soak {
             *frozen = frozen.take().map(|period| period.start..now());
         }
         for (machine, since) in round.outages {
-            let hit_leader = machine == round.leader;
-            self.history.outages.push(Outage { machine, period: since..now(), hit_leader });
+            let leader_lease_secs = (machine == round.leader).then_some(round.lease_secs);
+            self.history.outages.push(Outage { machine, period: since..now(), leader_lease_secs });
         }
     }
 
@@ -393,7 +400,11 @@ impl Soak {
             self.await_node_exit(machine);
             self.machines.leases[machine] = new;
             self.machines.start_node(machine);
-            self.history.outages.push(Outage { machine, period: since..now(), hit_leader: false });
+            self.history.outages.push(Outage {
+                machine,
+                period: since..now(),
+                leader_lease_secs: None,
+            });
             self.leader();
         }
         format!("{old} to {new}")

@@ -102,8 +102,9 @@ impl Client {
 pub struct Outage {
     pub machine: usize,
     pub period: Range<f64>,
-    /// Whether the fault hit the leader, and gave it no chance to hand over.
-    pub hit_leader: bool,
+    /// The length of the leader's lease in seconds, if the fault hit the leader and gave it no chance to
+    /// hand over.
+    pub leader_lease_secs: Option<f64>,
 }
 
 /// The time from a fault until all machines agreed on a leader again.
