@@ -129,7 +129,7 @@ fn build_fleet() -> Site {
     let a = &site["a"];
     a.run(&format!("sudo ./ringrift-p2p setup --new-cluster {SETUP_ARGUMENTS}"));
     list_hosts(a, CONFIG, site.voters());
-    a.run(&Markdown::read(PAGE).block_with("sh", "ringrift-p2p check &&"));
+    a.run(&Markdown::read(PAGE).block_with("sh", "ringrift-p2p check --config"));
     join(&site, &["b", "c"]);
 
     site.boot("w1", Role::Worker, 10);
