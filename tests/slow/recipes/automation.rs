@@ -175,6 +175,7 @@ fn playbook_accepts_a_bare_inventory_and_refuses_a_malformed_key() {
     }
     controller
         .write("inventory.ini", &format!("[ringrift]\na\n{SUBNET_PREFIX}2\n{SUBNET_PREFIX}3\n"));
+    controller.run("ringrift-p2p example playbook.yml >playbook.yml");
     controller.run("echo password >.vault-password; mkdir group_vars");
     let set_keys = |keys: &str| {
         controller.write("group_vars/ringrift.yml", &format!("ringrift_gossip_key: {keys:?}"));
