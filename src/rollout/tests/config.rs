@@ -536,11 +536,11 @@ fn edit_in_place_survives_an_interruption_and_an_undo() {
     let file = with(SETTING);
     let edited_cluster = || {
         let model = Model::new(OLD);
-        model.write("a", CONFIG, &file);
+        model.write("c", CONFIG, &file);
         model
     };
     let previous = NewFile::parse(Path::new("copy.previous"), OLD.into(), false).unwrap();
-    let reference = interrupt(edited_cluster, &file, |state| state.hosts["a"].runs(&file));
+    let reference = interrupt(edited_cluster, &file, |state| state.hosts["c"].runs(&file));
     let last_request = reference.state().requests;
 
     fail_every_step(
@@ -556,7 +556,7 @@ fn edit_in_place_survives_an_interruption_and_an_undo() {
         |state, _, result| {
             result.unwrap();
             assert_busy_cluster_runs(state, OLD);
-            assert_eq!(state.hosts["a"].files[&format!("{CONFIG}.undone")], file);
+            assert_eq!(state.hosts["c"].files[&format!("{CONFIG}.undone")], file);
         },
     );
 }
