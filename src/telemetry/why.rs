@@ -5,7 +5,7 @@
 //! decision.
 
 use ringrift_client::api::Reasons;
-use ringrift_proto::election::LossCause;
+use ringrift_proto::election::{LossCause, outranks_only_by_uptime};
 use ringrift_proto::node::status::{Preemption, PreemptionBlock, VoterStatus};
 use ringrift_proto::node::why_ineligible;
 use ringrift_proto::time::format_duration;
@@ -116,11 +116,21 @@ impl View<'_> {
                 "{leader_clause}; {id} has a higher priority, but `election.failback` is off. To move \
                  leadership: `ringrift-p2p transfer --to {id}`"
             ),
+            None if self.is_ahead_only_by_uptime(local_voter, leader) => format!(
+                "{leader_clause}; {id} ranks higher only because {leader} started less than ten minutes \
+                 ago, and does not take over for that"
+            ),
             None => format!(
                 "{leader_clause}; {id} has a higher priority, and {leader} decides when it takes over. \
                  `ringrift-p2p transfer --to {id}` transfers leadership now"
             ),
         }
+    }
+
+    fn is_ahead_only_by_uptime(&self, voter: &VoterStatus, leader: NodeId) -> bool {
+        self.voter(leader).is_some_and(|leader| {
+            outranks_only_by_uptime((voter.id, voter.priority), (leader.id, leader.priority))
+        })
     }
 
     /// Returns the cause of the step-down for which this voter ranks last.
@@ -169,7 +179,14 @@ impl View<'_> {
             return "`election.failback` is off, so a healthy leader is never preempted".to_owned();
         }
         let Some(Preemption { candidate, blocked_by, until }) = status.election.preemption else {
-            return format!("no reachable voter has a higher priority than {}", status.node);
+            let leader = status.node;
+            if status.voters.iter().any(|voter| self.is_ahead_only_by_uptime(voter, leader)) {
+                return format!(
+                    "{leader} started less than ten minutes ago, but no voter takes over merely \
+                     because it has been up longer"
+                );
+            }
+            return format!("no reachable voter has a higher priority than {leader}");
         };
 
         let obstacle = self.describe_obstacle(candidate, blocked_by);
@@ -277,6 +294,27 @@ mod tests {
             let why = not_leading(|status| priority(status, VOTERS[0]).eligibility = eligibility);
             assert!(why.contains(expected) && why.contains("transfers leadership"), "{why}");
         }
+    }
+
+    #[test]
+    fn longer_uptime_promises_no_takeover() {
+        let warm_up_leader = |status: &mut Status| {
+            status.election.failback = true;
+            status.election.preemption = None;
+            for voter in &mut status.voters {
+                let is_leader = voter.id == id(VOTERS[0]);
+                voter.priority.instability = u8::from(is_leader);
+                voter.priority.lacks_gpu = u8::from(!is_leader);
+                voter.rank = if is_leader { 5 } else { 1 };
+            }
+        };
+        let why = not_leading(warm_up_leader);
+        assert!(why.contains("does not take over"), "{why}");
+
+        let mut status = fixtures::leader();
+        warm_up_leader(&mut status);
+        let why = View::new(&status, NOW).why().no_preemption.unwrap();
+        assert!(why.contains("up longer"), "{why}");
     }
 
     #[test]

@@ -13,13 +13,15 @@
 //! 3. A voter that cannot take over does not block the others: the next in priority is tried if a
 //!    higher-priority voter is not ready or misses heartbeats. The next in priority does wait for a
 //!    higher-priority voter that is only waiting out its delay.
+//! 4. A voter does not preempt while it is ahead of the leader, or of another voter that could
+//!    preempt, only because that one is still warming up. It would have to give leadership back.
 
 use ringrift_wire::{NodeId, Priority};
 use std::collections::BTreeMap;
 
 use super::context::Context;
 use super::peers::Successor;
-use super::ranking::{rank, settled};
+use super::ranking::{outranks_only_by_uptime, rank, settled};
 use crate::time::Instant;
 
 /// How many consecutive heartbeats a voter must acknowledge before it can preempt.
@@ -110,7 +112,7 @@ impl Challengers {
 
     /// Compares each voter with this leader. Called once per heartbeat, before it is sent.
     pub(super) fn compare(&mut self, now: Instant, cx: &Context) {
-        let own_rank = rank(cx.own_priority(now), cx.setup.id);
+        let contenders = contenders(now, cx);
         for id in cx.peers.ids() {
             let challenger = self.0.entry(id).or_default();
             challenger.acknowledged = if challenger.acknowledged_current {
@@ -121,8 +123,8 @@ impl Challengers {
             challenger.acknowledged_current = false;
 
             // An unresponsive voter never counts as outranking the leader.
-            let outranks_leader =
-                rank(cx.priority_of(now, id), id) < own_rank && challenger.acknowledged > 0;
+            let outranks_leader = challenger.acknowledged > 0
+                && contenders.iter().any(|&(contender, _)| contender == id);
             challenger.outranks_since =
                 outranks_leader.then(|| challenger.outranks_since.unwrap_or(now));
         }
@@ -168,7 +170,7 @@ impl Challengers {
             return targets;
         }
 
-        for (id, priority) in cx.better_voters(now) {
+        for (id, priority) in contenders(now, cx) {
             let blocks = if cx.may_preempt(id, priority) {
                 self.blocks(now, cx, tenure, id)
             } else {
@@ -189,7 +191,7 @@ impl Challengers {
             return None;
         }
 
-        let mut outranking = cx.better_voters(now);
+        let mut outranking = contenders(now, cx);
         outranking
             .retain(|&(id, priority)| !cx.peers.is_gone(id) && cx.is_fit_to_preempt(id, priority));
 
@@ -218,6 +220,27 @@ impl Challengers {
         let blocked_by = blocked_by.unwrap_or(PreemptionBlock::InProgress);
         Some(Preemption { candidate, blocked_by, until })
     }
+}
+
+/// Returns the voters that outrank the leader, highest priority first, except those that invariant 4
+/// excludes.
+fn contenders(now: Instant, cx: &Context) -> Vec<(NodeId, Priority)> {
+    let ranking = cx.ranking(now);
+    let mut contenders = Vec::new();
+    for &(id, priority) in &ranking {
+        if id == cx.setup.id {
+            break;
+        }
+
+        let will_be_overtaken = ranking.iter().any(|&(other, other_priority)| {
+            (other == cx.setup.id || cx.may_preempt(other, other_priority))
+                && outranks_only_by_uptime((id, priority), (other, other_priority))
+        });
+        if !will_be_overtaken {
+            contenders.push((id, priority));
+        }
+    }
+    contenders
 }
 
 /// Finds a voter that will outrank the leader once its recent start or step-down no longer counts

@@ -38,10 +38,23 @@ pub fn rank(priority: Priority, id: NodeId) -> impl Ord + Copy {
     )
 }
 
+/// Returns whether `voter` outranks `other` only because `other` is still warming up.
+#[must_use]
+pub fn outranks_only_by_uptime(voter: (NodeId, Priority), other: (NodeId, Priority)) -> bool {
+    let rank_now = |(id, priority)| rank(priority, id);
+    let rank_later = |(id, priority)| rank(warmed_up(priority), id);
+    rank_now(voter) < rank_now(other) && rank_later(other) < rank_later(voter)
+}
+
+/// Returns `priority` as it will be once the voter has warmed up.
+const fn warmed_up(priority: Priority) -> Priority {
+    // The lowest bit marks a recently started voter.
+    Priority { instability: priority.instability & !1, ..priority }
+}
+
 /// Returns `priority` as it will be once the voter has warmed up and no longer ranks last.
 pub(super) const fn settled(priority: Priority) -> Priority {
-    // The lowest bit marks a recently started voter.
-    Priority { ranks_last: false, instability: priority.instability & !1, ..priority }
+    Priority { ranks_last: false, ..warmed_up(priority) }
 }
 
 pub(super) const fn is_on_probation(priority: Priority) -> bool {
