@@ -131,6 +131,8 @@ pub enum CliCommand {
     /// cluster keeps working, and the same command finishes it.
     Rollout(rollout::RolloutArgs),
     /// Transfer leadership to the highest-ranked other voter
+    ///
+    /// If you name a node that is not the leader, nothing changes, and the exit status is 75.
     StepDown(operator::NodeArgs),
     /// Transfer leadership to a specific voter
     Transfer(operator::TransferArgs),

@@ -5,7 +5,8 @@
 
 use clap::Args;
 use ringrift_client::api::{
-    GossipKeys, OperatorResponse, StatusResponse, TransferTarget, TriggerRequest, TriggerResponse,
+    ErrorCode, GossipKeys, OperatorResponse, StatusResponse, TransferTarget, TriggerRequest,
+    TriggerResponse,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -68,15 +69,27 @@ pub struct TriggerArgs {
     pub node: NodeArgs,
 }
 
-/// `step-down`: transfers leadership to the highest-ranked available voter.
+/// `step-down`: transfers leadership to the highest-ranked available voter. A node that is named
+/// must be the leader.
 ///
 /// # Errors
 /// Exit status 64 for an invalid URL, 69 if the node is unreachable or its response is invalid, and
 /// 75 if it refuses.
 pub fn step_down(args: &NodeArgs) -> Result<String, Failure> {
-    post(&args.node.target(), args.json, "/election/step_down", &(), |response| {
-        describe_leader(&response)
-    })
+    let target = args.node.target();
+    let describe = |response| describe_leader(&response);
+    let Some(node) = &target.node else {
+        return post(&target, args.json, "/election/step_down", &(), describe);
+    };
+
+    match post(&target, args.json, "/election/step_down?forward=false", &(), describe) {
+        // The usual advice, to repeat the command on the leader, would depose another node.
+        Err(failure) if failure.error_code == Some(ErrorCode::NotLeader) => {
+            let message = format!("NOT_LEADER: {node} is not the leader. Nothing has changed");
+            Err(Failure { message, ..failure })
+        }
+        result => result,
+    }
 }
 
 /// `transfer`: transfers leadership to a specific voter.

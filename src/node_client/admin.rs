@@ -74,7 +74,8 @@ fn send(
         && name.parse::<NodeId>().is_ok()
     {
         let local = target.local()?;
-        let path = format!("{path}?node={name}");
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let path = format!("{path}{separator}node={name}");
         match request(&local, &Method::POST, &path, body.clone(), token) {
             Ok((status, response)) => return Ok((local.authority(), status, response)),
             // No node is running on this machine.

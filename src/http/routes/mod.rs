@@ -299,8 +299,8 @@ pub(super) fn target_node(uri: &Uri) -> Result<Option<NodeId>, HttpResponse> {
     }
 }
 
-/// Returns whether a command that needs the leader may be passed on to it. The page forbids that with
-/// `?forward=false`, because its user has confirmed the command for one node.
+/// Returns whether a command that needs the leader may be passed on to it. The page and
+/// `step-down NAME` forbid that with `?forward=false`, because their user means one node.
 pub(super) fn may_forward(uri: &Uri) -> bool {
     query::first(uri.query(), "forward").is_none_or(|value| value != "false")
 }

@@ -8,6 +8,7 @@ use std::time::Instant;
 use super::ALL;
 use support::cluster::{Cluster, Timing, on_disk};
 use support::harness::needs;
+use support::process::program;
 use support::watch::{Watch, tenures};
 use support::{NAMES, wait_for};
 
@@ -203,4 +204,31 @@ fn preemption_is_delayed_and_rate_limited() {
     assert!(preemption["in_seconds"].as_f64() > Some(60.0), "{preemption}");
     assert!(cluster.wait_agreed(&ALL).1 > preemption_term);
     watch.check(/* no_early_release */ false);
+}
+
+#[test]
+fn step_down_deposes_only_the_named_node() {
+    let mut cluster = on_disk(3, Timing::LONG);
+    cluster.encrypt();
+    cluster.start_all();
+    cluster.wait_agreed(&ALL);
+    cluster.wait_settled();
+    let (leader, term) = cluster.wait_agreed(&ALL);
+    let follower = (leader + 1) % ALL.len();
+    let step_down = |typed_on: usize, named: usize| {
+        let mut command = program(cluster.net(typed_on));
+        command.args(["step-down", NAMES[named]]).current_dir(cluster.dir.path());
+        command.output().expect("run the binary")
+    };
+
+    for typed_on in ALL {
+        let output = step_down(typed_on, follower);
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(75), "{output:?}");
+        assert!(printed.contains("NOT_LEADER") && !printed.contains("step-down"), "{printed}");
+    }
+    assert_eq!(cluster.wait_agreed(&ALL), (leader, term));
+
+    stdout_of_success(&step_down(follower, leader));
+    assert_ne!(cluster.wait_agreed(&ALL).0, leader);
 }
