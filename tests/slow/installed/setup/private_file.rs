@@ -36,6 +36,14 @@ fn private_file_stays_private() {
 }
 
 #[test(part = "systemd")]
+fn piped_file_is_installed_as_private() {
+    on_machines(|[a]| {
+        a.run(&format!("echo 'voters: [a]' | {SETUP} --config /dev/stdin"));
+        assert_eq!(a.run(&format!("stat -c '%a %U:%G' {CONFIG}")), "640 root:ringrift-p2p");
+    });
+}
+
+#[test(part = "systemd")]
 fn joining_machine_keeps_the_file_private() {
     on_machines(|[a, b]| {
         a.run(
