@@ -21,7 +21,7 @@ group! {
         port: Option<u16> = integer(1..=u16::MAX), "the host's `port`";
         /// Address that the HTTP API listens on: `loopback`, `all`, `tailscale` or an IP address.
         bind: Option<Bind> = bind_or_keyword(), "the host's `bind`";
-        /// [Clients that may read the API](../http.md#access), in addition to this machine and the
+        /// [Clients that may read the API](../http.md#access), in addition to localhost and the
         /// addresses of cluster members: a list of IP addresses, networks and `private`, or `all`.
         readers: Option<Readers> = readers(), "`private` addresses";
         /// The Unix group that may send [admin commands](../http.md#admin-commands), besides root and

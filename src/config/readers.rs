@@ -1,4 +1,4 @@
-//! `http.readers`: the networks that may read the HTTP API, in addition to this machine and the
+//! `http.readers`: the networks that may read the HTTP API, in addition to localhost and the
 //! cluster's members.
 
 use core::net::IpAddr;
@@ -27,6 +27,12 @@ impl Readers {
     #[must_use]
     pub const fn is_all(&self) -> bool {
         self.all
+    }
+
+    /// Returns whether the entry `private` is present.
+    #[must_use]
+    pub const fn has_private(&self) -> bool {
+        self.private
     }
 
     /// Returns whether `ip` has read access.

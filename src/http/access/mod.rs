@@ -6,7 +6,7 @@
 //! | sends the admin token | | | admin | admin |
 //! | root, the node's user or the group, on the Unix socket | admin | admin | read | admin |
 //! | any other process on this machine | local | admin | read | read |
-//! | this machine at another of its addresses, a member, `http.readers`, or sends the read token | read | read | read | read |
+//! | a member, `http.readers` (`private` includes this machine's addresses), or sends the read token | read | read | read | read |
 //! | anyone else | public | public | public | public |
 //!
 //! A request with proxy headers is made on behalf of someone else, so its connection grants no
@@ -171,8 +171,10 @@ impl Caller {
             Peer::Tcp(address) if self.is_loopback() => readers.includes(address.ip()),
             Peer::Tcp(address) => {
                 let ip = address.ip().to_canonical();
+                // A container's published port can give every client an address of this machine,
+                // so `http.readers: []` must not admit those.
                 readers.includes(ip)
-                    || self.is_own_machine
+                    || (self.is_own_machine && readers.has_private())
                     || self.relays_member
                     || is_member(ip, info, status)
             }
@@ -466,6 +468,20 @@ mod tests {
 
         let relayed = Caller { shares_localhost: true, ..tcp_caller("127.0.0.1:1", &[], info) };
         assert_eq!(relayed.granted(info, &status), Public);
+    }
+
+    #[test]
+    fn machine_reads_at_its_other_addresses_only_with_private() {
+        for (http, expected) in [
+            ("", Read),
+            ("readers: [private, 10.0.0.7]", Read),
+            ("readers: [10.0.0.7]", Public),
+            ("readers: []", Public),
+        ] {
+            let info = &node_info(http, None);
+            let caller = Caller { is_own_machine: true, ..tcp_caller(OUTSIDER, &[], info) };
+            assert_eq!(caller.granted(info, &leader()), expected, "{http}");
+        }
     }
 
     #[test]
