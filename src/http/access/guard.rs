@@ -8,7 +8,8 @@
 //! - `Host` names this node: `localhost`, a loopback address, the connection's local address, the
 //!   node's name, its MagicDNS name, or its configured host name or address. A page whose domain
 //!   resolves to this machine (DNS rebinding) still sends that domain. Browsers always send `Host`,
-//!   so a request without it is allowed.
+//!   so a request without it is allowed. They also send `Origin` with every POST, so a request that
+//!   has the admin token but no `Origin` may use any name.
 //! - `Origin`, if present, is `http://` followed by exactly the `Host`. `null` counts as
 //!   cross-origin.
 //! - `Sec-Fetch-Site`, if present, is `same-origin` or `none`.
@@ -22,10 +23,13 @@
 //! `Accept-Language`, which every desktop browser sends and no page can suppress. Other clients
 //! (Prometheus, load balancers, curl) do not send that header and may use any host name.
 //!
-//! `fetch` in Node.js does send it, and a page can imitate its value. Only `Sec-Fetch-Mode` without
-//! `Sec-Fetch-Site` tells them apart: browsers send both or neither with a request whose response
-//! the page can read, and no page can set a `Sec-` header. Node.js 20 sends that header by itself,
-//! whereas under Node.js 26 the program must add it.
+//! `fetch` in Node.js and Deno does send it, and a page can imitate its value. Such a request is
+//! therefore not rejected outright: it loses the access that its connection would grant, and keeps
+//! the public status codes and the rights of its token.
+//!
+//! Only `Sec-Fetch-Mode` without `Sec-Fetch-Site` tells a program from a page: browsers send both or
+//! neither with a request whose response the page can read, and no page can set a `Sec-` header.
+//! Node.js 20 sends that header by itself, whereas under Node.js 26 the program must add it.
 
 use core::net::{IpAddr, SocketAddr};
 use hyper::header::{self, HeaderName, HeaderValue};
@@ -34,6 +38,7 @@ use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
 use ringrift_client::api::ErrorCode;
 
+use super::has_token;
 use crate::config::local_addrs::source_address;
 use crate::http::response::HttpResponse;
 use crate::state::NodeInfo;
@@ -124,8 +129,13 @@ pub(in crate::http) fn admit_post(
     info: &NodeInfo,
 ) -> Result<(), HttpResponse> {
     let headers = &parts.headers;
-    if !names_this_node(parts, addrs, info) {
-        return Err(forbidden("the Host header does not name this node"));
+    let is_program_with_token =
+        !headers.contains_key(header::ORIGIN) && has_token(headers, info.token.as_ref());
+    if !is_program_with_token && !names_this_node(parts, addrs, info) {
+        return Err(forbidden(
+            "the Host header does not name this node; use its address or configured name, or send \
+             its admin token from a client other than a browser",
+        ));
     }
 
     let hosts = hosts(parts);
@@ -142,21 +152,19 @@ pub(in crate::http) fn admit_post(
     Ok(())
 }
 
-/// Checks a GET request for DNS rebinding.
-///
-/// # Errors
-/// Returns a 403 response with the reason.
-pub(in crate::http) fn admit_get(parts: &Parts, info: &NodeInfo) -> Result<(), HttpResponse> {
-    if is_browser(&parts.headers)
+/// Returns whether the request may come from a web page whose domain resolves to this node.
+pub(super) fn may_be_rebound(parts: &Parts, info: &NodeInfo) -> bool {
+    is_browser(&parts.headers)
         && !hosts(parts).iter().all(|host| is_trusted_host(host.as_ref(), info))
-    {
-        return Err(forbidden(
-            "browsers must address this node by IP address or by a configured host name; \
-             a proxy must set the Host header accordingly, and fetch in Node.js can send \
-             `Sec-Fetch-Mode: cors` instead",
-        ));
-    }
-    Ok(())
+}
+
+/// Returns the response to a request that [`may_be_rebound`], and lacks the token that it needs.
+pub(super) fn rebinding_refusal() -> HttpResponse {
+    forbidden(
+        "browsers must address this node by IP address or by a configured host name, and a proxy \
+         must set the Host header accordingly. fetch in Node.js or Deno can send a valid token, or \
+         `Sec-Fetch-Mode: cors`, instead",
+    )
 }
 
 /// Returns whether no third party can own `host`, which is `None` if it is malformed.
@@ -245,6 +253,7 @@ fn is_same_origin(origin: &HeaderValue, host: Option<&Authority>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::token::Token;
     use crate::http::fixtures::{head, info, post};
     use crate::telemetry::tailscale::TailscaleHealth;
     use hyper::Method;
@@ -290,7 +299,7 @@ mod tests {
         for (host, is_admitted) in [("a.tail1234.ts.net:8770", true), ("a.tail9999.ts.net", false)]
         {
             let request = head(Method::GET, "/", &[("host", host), ("accept-language", "en")]);
-            assert_eq!(admit_get(&request, &info).is_ok(), is_admitted, "{host}");
+            assert_eq!(!may_be_rebound(&request, &info), is_admitted, "{host}");
         }
     }
 
@@ -312,6 +321,24 @@ mod tests {
         let duplicate_host = [("host", "localhost"), ("host", "evil.example")];
         assert_eq!(post_status(LOOPBACK, &duplicate_host), 403);
         assert_eq!(post_status_at(LOOPBACK, "http://evil.example/", &[("host", "localhost")]), 403);
+    }
+
+    #[test]
+    fn admin_token_admits_any_host_except_from_a_browser() {
+        let info =
+            NodeInfo { token: Token::new("admin"), read_token: Token::new("read"), ..info() };
+        let is_admitted = |headers: &[(&str, &str)]| {
+            let headers = [&[("host", "a.example")], headers].concat();
+            admit_post(&post("/locks/x", &headers), addrs(LOOPBACK, LOOPBACK), &info).is_ok()
+        };
+
+        let admin_token = ("authorization", "Bearer admin");
+        assert!(is_admitted(&[admin_token]));
+        assert!(!is_admitted(&[admin_token, ("origin", "http://a.example")]));
+        assert!(!is_admitted(&[admin_token, ("sec-fetch-site", "cross-site")]));
+        assert!(!is_admitted(&[admin_token, ("x-forwarded-for", "10.0.0.1")]));
+        assert!(!is_admitted(&[("authorization", "Bearer read")]));
+        assert!(!is_admitted(&[("authorization", "Bearer wrong")]));
     }
 
     #[test]

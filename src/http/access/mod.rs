@@ -11,7 +11,8 @@
 //!
 //! A request with proxy headers is made on behalf of someone else, so its connection grants no
 //! access. The same applies to TCP from this machine with `http.trust_localhost: false`, or while
-//! Tailscale runs in userspace mode, which makes remote connections appear to be local.
+//! Tailscale runs in userspace mode, which makes remote connections appear to be local. Nor does the
+//! connection of a request that may come from DNS rebinding grant any access.
 //!
 //! An admin token that is configured but empty gives the levels of the last column.
 //!
@@ -25,6 +26,7 @@ pub(super) mod peer;
 use core::net::IpAddr;
 use core::sync::atomic::Ordering;
 use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use ringrift_client::api::{AccessInfo, ErrorCode};
 use ringrift_proto::node::Status;
@@ -56,6 +58,8 @@ pub(super) enum Access {
 pub(super) struct Caller {
     peer: Peer,
     is_proxied: bool,
+    /// See [`guard::may_be_rebound`].
+    may_be_rebound: bool,
     /// The level granted by the most privileged token that the caller sent.
     token: Access,
     /// Whether TCP from localhost may come from another machine.
@@ -74,7 +78,8 @@ pub(super) struct Caller {
 
 impl Caller {
     /// Creates a caller from the request alone, with the least privilege that it may have.
-    pub(super) fn new(peer: Peer, headers: &HeaderMap, info: &NodeInfo) -> Self {
+    pub(super) fn new(peer: Peer, parts: &Parts, info: &NodeInfo) -> Self {
+        let headers = &parts.headers;
         let token = if has_token(headers, info.token.as_ref()) {
             Access::Admin
         } else if has_token(headers, info.read_token.as_ref()) {
@@ -86,6 +91,7 @@ impl Caller {
         Self {
             peer,
             is_proxied: is_proxied(headers),
+            may_be_rebound: guard::may_be_rebound(parts, info),
             token,
             shares_localhost: true,
             has_empty_token: false,
@@ -99,14 +105,14 @@ impl Caller {
     pub(super) async fn identify(
         shared: &Shared,
         client: &Client,
-        headers: &HeaderMap,
+        parts: &Parts,
         desired_level: Access,
     ) -> Self {
         let info = &shared.info;
         let mut caller = Self {
             shares_localhost: shared.shares_localhost.load(Ordering::Relaxed),
             has_empty_token: info.has_empty_token,
-            ..Self::new(client.peer, headers, info)
+            ..Self::new(client.peer, parts, info)
         };
 
         let group = caller.admin_group(info);
@@ -133,6 +139,9 @@ impl Caller {
 
     /// Returns the level that the connection grants, regardless of tokens.
     fn connection_level(&self, info: &NodeInfo, status: &Status) -> Access {
+        if self.may_be_rebound {
+            return Access::Public;
+        }
         if self.is_local_user() && self.privilege == Some(Privilege::Admin) {
             return Access::Admin;
         }
@@ -214,6 +223,9 @@ impl Caller {
     }
 
     fn refusal(&self, required: Access, info: &NodeInfo) -> HttpResponse {
+        if self.may_be_rebound {
+            return guard::rebinding_refusal();
+        }
         if required == Access::Read {
             return self.read_refusal();
         }
@@ -253,7 +265,7 @@ impl Caller {
     /// Returns whether the response is certain to stay on this machine. TCP from localhost may be a
     /// tunnel.
     pub(super) const fn is_local_user(&self) -> bool {
-        matches!(self.peer, Peer::Unix(_)) && !self.is_proxied
+        matches!(self.peer, Peer::Unix(_)) && !self.is_proxied && !self.may_be_rebound
     }
 
     /// Returns whether the caller is a local user, or connects from a trusted localhost.
@@ -397,14 +409,14 @@ mod tests {
 
     fn tcp_caller(address: &str, headers: &[(&str, &str)], info: &NodeInfo) -> Caller {
         let peer = Peer::Tcp(address.parse().unwrap());
-        Caller { shares_localhost: false, ..Caller::new(peer, &post("/", headers).headers, info) }
+        Caller { shares_localhost: false, ..Caller::new(peer, &post("/", headers), info) }
     }
 
     fn unix_caller(privilege: Privilege, headers: &[(&str, &str)], info: &NodeInfo) -> Caller {
         let peer = Peer::Unix(LocalUser { uid: 7, gid: 7 });
         let group = info.config.http.effective_admin_group(info.token.is_some());
         let privilege = group.map(|_| privilege);
-        Caller { privilege, ..Caller::new(peer, &post("/", headers).headers, info) }
+        Caller { privilege, ..Caller::new(peer, &post("/", headers), info) }
     }
 
     #[test]
@@ -515,6 +527,23 @@ mod tests {
                 expected,
                 "{header:?}"
             );
+        }
+    }
+
+    #[test]
+    fn browser_under_a_foreign_name_has_only_the_rights_of_its_token() {
+        let info = &node_info("readers: all, admin_group: g", Some("t0ken"));
+        for (token, expected) in [("wrong", Public), ("read", Read), ("t0ken", Admin)] {
+            let headers =
+                [("host", "a.example"), ("accept-language", "*"), ("x-ringrift-auth", token)];
+            for caller in [
+                tcp_caller("127.0.0.1:1", &headers, info),
+                tcp_caller("10.9.9.9:1", &headers, info),
+                unix_caller(Privilege::Admin, &headers, info),
+            ] {
+                assert_eq!(caller.granted(info, &leader()), expected, "{caller:?}");
+                assert!(!caller.is_local_user());
+            }
         }
     }
 

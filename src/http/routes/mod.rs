@@ -235,19 +235,11 @@ pub(super) fn resolve(
 ) -> Result<(Access, Route), HttpResponse> {
     let (access, route) = find_route(parts.method.as_str(), parts.uri.path())?;
 
-    match route {
-        // These requests carry their credentials in the body.
-        Route::Post(Action::Forwarded | Action::Join) => {}
-        Route::Post(_) => guard::admit_post(parts, addrs, info)?,
-        Route::Get(_)
-        | Route::Events
-        | Route::Locks
-        | Route::LockHolder
-        | Route::Jobs
-        | Route::Summary
-        | Route::Work => {
-            guard::admit_get(parts, info)?;
-        }
+    // Forwarded commands and joins carry their credentials in the body.
+    if let Route::Post(action) = route
+        && !matches!(action, Action::Forwarded | Action::Join)
+    {
+        guard::admit_post(parts, addrs, info)?;
     }
     Ok((access, route))
 }

@@ -15,7 +15,8 @@ use crate::http::response::HttpResponse;
 /// The field `withheld`, which tells a caller without read access why a probe has no details.
 const WITHHELD: &str = "only readers get the details, such as the leader's name and address. Add \
     your address, or that of your proxy, to `http.readers` in the node's configuration, or send the \
-    node's RINGRIFT_READ_TOKEN as a bearer token";
+    node's RINGRIFT_READ_TOKEN as a bearer token. Without a token, a browser or `fetch` must also \
+    address the node by IP address or by a configured name";
 
 /// Serves `GET /health`, which succeeds whenever the process is responsive.
 pub(super) fn health(context: &RequestContext<'_>) -> HealthResponse {

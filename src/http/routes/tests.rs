@@ -27,7 +27,7 @@ fn get_at(status: &Status, uri: &str, now: ringrift_proto::time::Instant) -> Htt
     let parts = head(Method::GET, uri, &[]);
     match resolve(&parts, addrs(), &info) {
         Ok((_, Route::Get(page))) => {
-            let caller = Caller::new(Peer::Tcp(addrs().peer), &parts.headers, &info);
+            let caller = Caller::new(Peer::Tcp(addrs().peer), &parts, &info);
             let (context, metrics) = (&context_at(status, &info, now), &metrics_of(status));
             (page.respond)(&PageRequest { context, metrics, parts: &parts, addrs: addrs(), caller })
         }

@@ -74,7 +74,7 @@ impl Server {
         client: &Client,
         desired_level: Access,
     ) -> Caller {
-        Caller::identify(&self.shared, client, &parts.headers, desired_level).await
+        Caller::identify(&self.shared, client, parts, desired_level).await
     }
 
     pub(in crate::http) fn require(

@@ -27,9 +27,12 @@ fn browsers_must_use_known_host_name() {
             String::from_utf8_lossy(&status_line[9..]).into_owned()
         })
     };
-    for path in ["/", "/status", "/members", "/election/status", "/leader", "/events", "/metrics"] {
+    for path in
+        ["/", "/status", "/members", "/election/status", "/leader?wait=1", "/events", "/metrics"]
+    {
         assert_eq!(status_of(path, "evil.example:8770", browser_headers), "403", "{path}");
     }
+    assert_eq!(status_of("/health", "evil.example:8770", browser_headers), "200");
     for host in ["internal.evil.example", "db.internal.example", "evil.notinternal"] {
         assert_eq!(status_of("/status", host, browser_headers), "403", "a browser at {host}");
     }

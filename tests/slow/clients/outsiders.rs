@@ -72,18 +72,23 @@ fn node_js_fetches_by_host_name() {
     let (_cluster, outsider, _network) = leader_and_outsider();
     fs::write(outsider.hosts(), "198.51.100.1 host.docker.internal db.example\n").unwrap();
     let script = format!(
-        "const url = 'http://host.docker.internal:{PORT}';
-         const headers = {{ authorization: 'Bearer {READ_TOKEN}' }};
-         (async () => console.log(
-             (await fetch(url + '/leader')).status,
-             (await fetch(url + '/status')).status,
-             (await (await fetch(url + '/status', {{ headers }})).json()).node_id,
-             (await fetch('http://db.example:{PORT}/leader', {{
-                 headers: {{'Sec-Fetch-Mode': 'cors'}} }})).status))()"
+        "const headers = {{ authorization: 'Bearer {READ_TOKEN}' }};
+         (async () => {{
+             for (const host of ['host.docker.internal', 'db.example']) {{
+                 const url = `http://${{host}}:{PORT}`;
+                 console.log(
+                     (await fetch(url + '/leader')).status,
+                     (await fetch(url + '/status')).ok,
+                     (await (await fetch(url + '/status', {{ headers }})).json()).node_id);
+             }}
+             const asProgram = {{ headers: {{ 'Sec-Fetch-Mode': 'cors' }} }};
+             console.log((await fetch('http://db.example:{PORT}/status', asProgram)).status);
+         }})()"
     );
     let output = outsider.command("node").args(["-e", &script]).output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(stdout.trim(), format!("200 401 {} 200", NAMES[0]), "{output:?}");
+    let for_each_host = format!("200 false {}\n", NAMES[0]);
+    assert_eq!(stdout, for_each_host.repeat(2) + "401\n", "{output:?}");
 }
 
 #[test]

@@ -301,6 +301,23 @@ fn commands_need_confirmation_and_permission() {
     let fetch_status = "fetch('/status', {headers: {'Accept-Language': ''}}).then(response => { document.title = response.status; })";
     browser.evaluate(fetch_status);
     browser.wait("document.title === '403'");
+
+    // That page learns the status code of a probe, but none of its details.
+    let probe = format!(
+        "fetch('/leader').then(async response => {{
+            const everything = [...response.headers, await response.text()].join();
+            document.title = `${{response.status}} ${{everything.includes('{}')}}`;
+        }})",
+        NAMES[leader]
+    );
+    browser.evaluate(&probe);
+    browser.wait("['200 false', '503 false'].includes(document.title)");
+    browser.evaluate(
+        "fetch('/election/drain', {method: 'POST'}).then(response => {
+            document.title = `drain ${response.status}`;
+        })",
+    );
+    browser.wait("document.title === 'drain 403'");
 }
 
 #[test]
