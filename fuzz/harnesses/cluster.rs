@@ -162,6 +162,7 @@ impl Cluster {
                 .collect(),
             bootstraps_alone: false,
             is_exposed: false,
+            forbids_public_voters: false,
             listed_ips: BTreeSet::new(),
             voter_count: 0,
             has_key: false,

@@ -152,6 +152,7 @@ fn params(bytes: &mut Bytes<'_>) -> Params {
             .collect(),
         bootstraps_alone: false,
         is_exposed: false,
+        forbids_public_voters: false,
         listed_ips: BTreeSet::new(),
         voter_count: 0,
         has_key: flags & 16 == 16,

@@ -23,6 +23,9 @@ pub struct Setup {
     /// Whether the configured voters would gossip on public addresses without a key. Only an
     /// operator may then bootstrap the cluster.
     pub is_exposed: bool,
+    /// Whether the same holds if a voter turns out to be at a public address, as when a host name
+    /// resolves to one.
+    pub forbids_public_voters: bool,
     /// Every other configured host.
     pub peers: Vec<Peer>,
     /// Every IP address that the configuration spells out, including the further ones of an address

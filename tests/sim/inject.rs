@@ -110,6 +110,7 @@ impl World {
                 .collect(),
             bootstraps_alone: false,
             is_exposed: false,
+            forbids_public_voters: false,
             listed_ips: BTreeSet::new(),
             voter_count: options.voter_count,
             has_key: options.has_key,

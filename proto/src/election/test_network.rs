@@ -107,6 +107,7 @@ pub(crate) fn setup(me: NodeId, process: u64, params: &Params) -> Setup {
         voter_count: 0,
         bootstraps_alone: false,
         is_exposed: false,
+        forbids_public_voters: false,
         listed_ips: BTreeSet::new(),
         peers: Vec::new(),
         has_key: false,

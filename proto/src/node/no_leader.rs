@@ -1,5 +1,6 @@
 //! Explains why there is no leader, in terms that an operator can act on.
 
+use core::net::IpAddr;
 use ringrift_wire::{Eligibility, NodeId};
 
 use super::status::VoteProblem;
@@ -174,6 +175,7 @@ fn bootstrap_reason(bootstrap: &BootstrapStatus) -> String {
         has_majority,
         needs_confirmation,
         is_exposed,
+        exposed_voters,
     } = bootstrap;
     if !mismatched.is_empty() {
         return format!(
@@ -195,14 +197,12 @@ fn bootstrap_reason(bootstrap: &BootstrapStatus) -> String {
             );
         }
         if *is_exposed {
-            return format!(
-                "there is no cluster yet, because voters have public addresses and there is no gossip \
-                 key. On every node, set `gossip.key_file` to a key from `ringrift-p2p keygen`, or \
-                 `allow_public_plaintext: true` if a firewall protects the port, and restart it. To \
-                 restore a cluster as it was, run `sudo ringrift-p2p voters init` on {bootstrap_node}"
-            );
+            return exposure_reason(exposed_voters, &bootstrap_node);
         }
-        return format!("there is no cluster yet: {bootstrap_node} is about to bootstrap it");
+        return format!(
+            "there is no cluster yet: {bootstrap_node} is about to bootstrap it. If it does not, \
+             `ringrift-p2p status` there says why"
+        );
     }
 
     let waiting = format!("there is no cluster yet: waiting for {}", join_names(unresponsive));
@@ -221,6 +221,20 @@ fn bootstrap_reason(bootstrap: &BootstrapStatus) -> String {
         "{waiting}. Bootstrapping requires all voters. If {subject} running, run `ringrift-p2p check --net` \
          to diagnose the connection; if {subject} permanently lost, run \
          `ringrift-p2p voters init --missing {unresponsive}`"
+    )
+}
+
+/// Explains why voters on public addresses do not bootstrap a cluster.
+fn exposure_reason(exposed_voters: &[(NodeId, IpAddr)], bootstrap_node: &str) -> String {
+    let addresses: Vec<_> = exposed_voters.iter().map(|(id, ip)| format!("{id} at {ip}")).collect();
+    let addresses =
+        if addresses.is_empty() { String::new() } else { format!(" ({})", addresses.join(", ")) };
+    format!(
+        "there is no cluster yet, because voters have public addresses{addresses} and there is no \
+         gossip key. On every node, list the voters' private addresses under `hosts`, set \
+         `gossip.key_file` to a key from `ringrift-p2p keygen`, or set `allow_public_plaintext: true` \
+         if a firewall protects the port, and restart it. To restore a cluster as it was, run \
+         `sudo ringrift-p2p voters init` on {bootstrap_node}"
     )
 }
 

@@ -17,7 +17,7 @@
 //! | gossip | private ones, and those declared for any host | with a key, on a node at a public address, or behind NAT in a public cluster | this module |
 //! | HTTP reads | loopback, those at which members are known, and `http.readers`, by default the private ones and the machine's own | with a token, or `http.readers: all`; a key makes no difference | the daemon's `http::access` |
 //! | promotion | private ones, and those declared for that node | with a key, or `allow_public_plaintext` | `standbys`, rule 9 |
-//! | bootstrap | private ones: each voter's first IP address, and for `setup` and `check` also any address of one voter's host name | with a key, `allow_public_plaintext` or `voters init` | the daemon's `config::exposure` and `startup::exposure` |
+//! | bootstrap | private ones: each voter's first IP address, the address that the new voter set would record, and for `setup` and `check` also any address of one voter's host name | with a key, `allow_public_plaintext` or `voters init` | `bootstrap`, rule 7, and the daemon's `config::exposure` and `startup::exposure` |
 
 use core::net::{IpAddr, SocketAddr};
 use std::collections::BTreeSet;

@@ -198,3 +198,43 @@ fn exposed_voters_bootstrap_only_on_command_and_then_keep_running() {
     let rebuilt = net.start("v1", addresses[0], None);
     assert!(net.run_until(SECOND * 60, |net| net.node(rebuilt).core().is_voter()).is_some());
 }
+
+/// Starts voters that the file lists only by name. Each has a source address and an advertised one,
+/// and the others resolve its name to the former.
+fn named_voters(settings: &str, addresses: [(&str, &str); 3]) -> Net {
+    let text = format!("voters: [v1, v2, v3]\n{settings}");
+    let mut net = Net::new(config::parse(&text).unwrap().config, 1);
+    let names = ["v1", "v2", "v3"];
+    for (name, (source, advertised)) in names.into_iter().zip(addresses) {
+        net.start_advertising(name, addr(source), addr(advertised), None);
+    }
+
+    for node in 0..3 {
+        for peer in (0..3).filter(|&peer| peer != node) {
+            let addresses = vec![addr(addresses[peer].0)];
+            net.input(node, Input::Resolved { peer: id(names[peer]), addresses });
+        }
+    }
+    net.run(SECOND * 30);
+    net
+}
+
+#[test]
+fn host_names_do_not_found_a_cluster_on_public_addresses() {
+    const PUBLIC: &str = "[2001:db8::9]:8770";
+    let [v1, v2, v3] = ["10.0.0.1:8770", "10.0.0.2:8770", "10.0.0.3:8770"].map(|own| (own, own));
+
+    for (addresses, exposed_voter) in
+        [([v1, v2, (PUBLIC, PUBLIC)], "v3"), ([(v1.0, PUBLIC), v2, v3], "v1")]
+    {
+        let net = named_voters("", addresses);
+        assert!((0..3).all(|node| net.node(node).core().voters().is_empty()));
+        let reason = net.node(0).status(net.now).no_leader_reason;
+        assert!(reason.contains(&format!("({exposed_voter} at 2001:db8::9)")), "{reason}");
+
+        named_voters(ALLOW_PUBLIC, addresses).wait_for_leader();
+    }
+
+    // The voter set records the address from which v2 replies, not the one that it advertises.
+    named_voters("", [v1, (v2.0, PUBLIC), v3]).wait_for_leader();
+}
