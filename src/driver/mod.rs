@@ -10,6 +10,7 @@
 //! | `history.rs` | keeps this node's history in a file |
 //! | `key_reload.rs` | loads the gossip keys at startup and on request |
 //! | `network_watch.rs` | reports changes of this machine's addresses and routes |
+//! | `original.rs` | keeps a clone of a machine from starting beside the original |
 //! | `predecessor.rs` | waits at startup for a previous process that is still stopping |
 //! | `receive.rs` | reads incoming datagrams, those from voters first |
 //! | `shadow.rs` | compares a node of `run --shadow` with the Python orchestrator |
@@ -29,6 +30,7 @@ pub mod engine;
 mod history;
 pub mod key_reload;
 mod network_watch;
+pub mod original;
 mod predecessor;
 pub mod receive;
 mod shadow;
@@ -92,6 +94,10 @@ pub enum Error {
          give this node a different name"
     )]
     NameTaken { name: NodeId, address: SocketAddr },
+    /// This machine is a clone. The node must not be restarted automatically, because it would then
+    /// start during the original's next restart.
+    #[error(transparent)]
+    Clone(#[from] original::OriginalIsRunning),
     /// A bug in this program.
     #[error("internal invariant violated, please report this bug: {0}")]
     Invariant(String),

@@ -271,7 +271,7 @@ impl From<driver::Error> for Failure {
             | driver::Error::BindAddr(_)
             | driver::Error::Descriptor(_)
             | driver::Error::NameTaken { .. } => Exit::Unavailable,
-            driver::Error::Keyring(_) => Exit::Usage,
+            driver::Error::Keyring(_) | driver::Error::Clone(_) => Exit::Usage,
             driver::Error::Store(_) => Exit::VoteStore,
             driver::Error::Invariant(_) => Exit::Invariant,
         };

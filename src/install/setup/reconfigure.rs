@@ -25,6 +25,7 @@ use crate::config::identity::{IdentityError, identify};
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
 use crate::config::{self, Config, DEFAULT_PORT, Env};
+use crate::driver::original;
 use crate::exit::Failure;
 use crate::node_client::NodeUrl;
 use crate::peer::invitation::{Invitation, parse_keys};
@@ -294,6 +295,12 @@ impl<'a> ExistingMachine<'a> {
                 )));
             }
             _ => {}
+        }
+
+        // The update saves the new address, after which the node would no longer ask the old one.
+        if self.running.is_none() {
+            original::check(&self.config, local.address)
+                .map_err(|error| refuse(&error.to_string()))?;
         }
 
         self.check_non_voting()?;

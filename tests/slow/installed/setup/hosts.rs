@@ -134,6 +134,36 @@ fn options_are_corrected_addresses_change_and_a_clone_joins() {
 }
 
 #[test]
+fn clone_of_the_only_voter_does_not_start_beside_the_original() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(3);
+    let [original, clone, backup] = [0, 1, 2].map(|index| Machine::new("a", &nets[index]));
+    let mut original_node = original.set_up("--new-cluster");
+    original.run_ok("tar -cf /mnt/disk.tar -C / etc/ringrift var/lib/ringrift-p2p");
+    for machine in [&clone, &backup] {
+        fs::copy(original.shared_path("disk.tar"), machine.shared_path("disk.tar")).unwrap();
+        machine.run_ok("tar -xf /mnt/disk.tar -C /");
+    }
+
+    let refusal = "clone of a, which is running at 10.99.0.1:8770";
+    let output = clone.command("timeout 20 ./ringrift-p2p run").output().unwrap();
+    assert_eq!(output.status.code(), Some(64), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains(refusal), "{output:?}");
+    clone.assert_refused("./ringrift-p2p setup", refusal);
+
+    let mut clone_node = clone.set_up(&format!("{} --node b", original.join_option()));
+    clone.wait_leader("a");
+    stop(&mut clone_node);
+
+    // A node of another cluster is not the original, even with the same name and address.
+    stop(&mut original_node);
+    original.run_ok("./ringrift-p2p setup --remove --purge");
+    let _namesake = original.set_up("--new-cluster");
+    let _restored = backup.start("./ringrift-p2p run");
+    backup.wait_leader("a");
+}
+
+#[test]
 fn founder_on_tailscale_is_told_about_the_lease_memory() {
     require_tools();
     let (_hub, nets) = bridged_hosts(1);
