@@ -65,13 +65,13 @@ tests:
   - name: RingriftAllNodesDown fires
     interval: 15s
     input_series:
-      - {series: 'up{job="ringrift",instance="a"}', values: '1 0x40'}
-      - {series: 'up{job="ringrift",instance="b"}', values: '1 0x40'}
-      - {series: 'ringrift_p2p_build_info{job="ringrift",instance="a",version="0.2.0"}', values: '1 stale'}
+      - {series: 'up{job="prod",instance="a"}', values: '1 0x40'}
+      - {series: 'up{job="prod",instance="b"}', values: '1 0x40'}
+      - {series: 'ringrift_p2p_build_info{job="prod",instance="a",version="0.2.0"}', values: '1 stale'}
     promql_expr_test:
       - expr: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing"}'
         eval_time: 9m
-        exp_samples: [{labels: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing",job="prod",severity="critical"}', value: 1}]
   - name: RingriftAllNodesDown fires when Prometheus has restarted and has no targets
     interval: 15s
     input_series:
@@ -91,6 +91,32 @@ tests:
     promql_expr_test:
       - expr: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing"}'
         eval_time: 9m
+        exp_samples: []
+  - name: RingriftAllNodesDown fires for a job that has never worked
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '0x40'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftAllNodesDown fires for a job that has never had a target
+    interval: 15s
+    input_series:
+      - {series: 'prometheus_sd_discovered_targets{job="prometheus",instance="p",name="scrape",config="ringrift"}', values: '0x40'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftAllNodesDown is quiet while a new job discovers its targets
+    interval: 15s
+    input_series:
+      - {series: 'prometheus_sd_discovered_targets{job="prometheus",instance="p",name="scrape",config="ringrift"}', values: '0 0 3x40'}
+      - {series: 'prometheus_sd_discovered_targets{job="prometheus",instance="p",name="scrape",config="other"}', values: '0x40'}
+      - {series: 'up{job="ringrift",instance="a"}', values: '_x3 1x40'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftAllNodesDown",alertstate="firing"}[5m])'
+        eval_time: 5m
         exp_samples: []
   - name: RingriftQuorumThin fires
     interval: 15s
@@ -179,6 +205,32 @@ tests:
       - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
         eval_time: 3m
         exp_samples: []
+  - name: RingriftTwoLeaders is quiet about a lost leader whose federated samples do not go stale
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1x4 0x30'}
+      - {series: 'up{job="ringrift",instance="b"}', values: '1x35'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '1x4'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="a"}', values: '7x4'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="a",member="a"}', values: '1x4'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="b"}', values: '0x4 1x30'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="b"}', values: '7x4 8x30'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="b",member="b"}', values: '1x35'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}[8m])'
+        eval_time: 8m
+        exp_samples: []
+  - name: RingriftTwoLeaders is quiet about such a leader if its name is not federated
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1x4 0x30'}
+      - {series: 'up{job="ringrift",instance="b"}', values: '1x35'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '1x4'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="b"}', values: '0x4 1x30'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}[8m])'
+        eval_time: 8m
+        exp_samples: []
   - name: RingriftLeadersDisagree fires
     interval: 15s
     input_series:
@@ -196,6 +248,28 @@ tests:
     promql_expr_test:
       - expr: 'ALERTS{alertname="RingriftLeadersDisagree",alertstate="firing"}'
         eval_time: 5m
+        exp_samples: []
+  - name: RingriftLeadersDisagree is quiet about a lost leader whose federated samples do not go stale
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1x4 0x30'}
+      - {series: 'up{job="ringrift",instance="b"}', values: '1x35'}
+      - {series: 'ringrift_p2p_leader_id{job="ringrift",instance="a"}', values: '1x4'}
+      - {series: 'ringrift_p2p_leader_id{job="ringrift",instance="b"}', values: '1x4 2x30'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftLeadersDisagree",alertstate="firing"}[8m])'
+        eval_time: 8m
+        exp_samples: []
+  - name: RingriftLeadersDisagree is quiet about such a leader if it is the last by name
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1x4 0x30'}
+      - {series: 'up{job="ringrift",instance="b"}', values: '1x35'}
+      - {series: 'ringrift_p2p_leader_id{job="ringrift",instance="a"}', values: '2x4'}
+      - {series: 'ringrift_p2p_leader_id{job="ringrift",instance="b"}', values: '2x4 1x30'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftLeadersDisagree",alertstate="firing"}[8m])'
+        eval_time: 8m
         exp_samples: []
   - name: RingriftPartitioned fires
     interval: 15s
@@ -408,8 +482,16 @@ tests:
   - name: RingriftNotScraped fires
     interval: 15s
     input_series:
-      - {series: 'up{job="ringrift",instance="a"}', values: '1 0x40'}
-      - {series: 'ringrift_p2p_build_info{job="ringrift",instance="b",version="0.1.0"}', values: '1x40'}
+      - {series: 'up{job="prod",instance="a"}', values: '1 0x40'}
+      - {series: 'ringrift_p2p_build_info{job="prod",instance="b",version="0.1.0"}', values: '1x40'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftNotScraped",alertstate="firing"}'
+        eval_time: 7m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftNotScraped",alertstate="firing",job="prod",instance="a",severity="warning"}', value: 1}]
+  - name: RingriftNotScraped fires for a job that has never worked
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '0x40'}
     promql_expr_test:
       - expr: 'ALERTS{alertname="RingriftNotScraped",alertstate="firing"}'
         eval_time: 7m
@@ -417,8 +499,8 @@ tests:
   - name: RingriftNotScraped is quiet about other jobs
     interval: 15s
     input_series:
-      - {series: 'up{job="ringrift",instance="a"}', values: '1 0x40'}
-      - {series: 'ringrift_p2p_build_info{job="other",instance="b",version="0.1.0"}', values: '1x40'}
+      - {series: 'up{job="other",instance="a"}', values: '1 0x40'}
+      - {series: 'ringrift_p2p_build_info{job="ringrift",instance="b",version="0.1.0"}', values: '1x40'}
     promql_expr_test:
       - expr: 'ALERTS{alertname="RingriftNotScraped",alertstate="firing"}'
         eval_time: 7m
@@ -541,6 +623,31 @@ tests:
     promql_expr_test:
       - expr: 'ALERTS{alertname="RingriftWorkFails",alertstate="firing"}'
         eval_time: 3m
+        exp_samples: []
+  - name: RingriftWorkFails fires for a program that crashes every six minutes
+    interval: 1m
+    input_series:
+      - {series: 'ringrift_p2p_work_crashes_total{job="ringrift",instance="a"}', values: '0x5 1x5 2x5 3x5'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftWorkFails",alertstate="firing"}'
+        eval_time: 20m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftWorkFails",alertstate="firing",job="ringrift",instance="a",severity="warning"}', value: 1}]
+  - name: RingriftWorkFails is quiet after two crashes, and about a program that ends on purpose
+    interval: 1m
+    input_series:
+      - {series: 'ringrift_p2p_work_crashes_total{job="ringrift",instance="a"}', values: '0x5 1x5 2x10'}
+      - {series: 'ringrift_p2p_work_restarts_total{job="ringrift",instance="a"}', values: '0+1x22'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftWorkFails",alertstate="firing"}[20m])'
+        eval_time: 20m
+        exp_samples: []
+  - name: RingriftWorkFails is quiet 15 minutes after the last crash
+    interval: 1m
+    input_series:
+      - {series: 'ringrift_p2p_work_crashes_total{job="ringrift",instance="a"}', values: '0 1 2 3x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftWorkFails",alertstate="firing"}'
+        eval_time: 20m
         exp_samples: []
   - name: RingriftLeaderUnhealthy fires
     interval: 15s
@@ -754,6 +861,38 @@ tests:
       - expr: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing"}'
         eval_time: 6m
         exp_samples: [{labels: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing",job="ringrift",name="backup",user="root",severity="warning"}', value: 1}]
+  - name: RingriftJobFailed fires for a minutely job that fails two runs in three
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_job_failed{job="ringrift",instance="a",name="sync",user="root"}', values: '1x7 0x3 1x7 0x3 1x7 0x3 1x7 0x3 1x7 0x3'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing"}'
+        eval_time: 12m30s
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing",job="ringrift",name="sync",user="root",severity="warning"}', value: 1}]
+  - name: RingriftJobFailed is quiet if that job fails one run in three
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_job_failed{job="ringrift",instance="a",name="sync",user="root"}', values: '0x7 1x3 0x7 1x3 0x7 1x3 0x7 1x3 0x7 1x3 0x7 1x3'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftJobFailed",alertstate="firing"}[17m])'
+        eval_time: 17m
+        exp_samples: []
+  - name: RingriftJobFailed is quiet if that job fails during two deployments
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_job_failed{job="ringrift",instance="a",name="sync",user="root"}', values: '0 1x7 0x3 1x7 0x40'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftJobFailed",alertstate="firing"}[12m])'
+        eval_time: 12m
+        exp_samples: []
+  - name: RingriftJobFailed is quiet five minutes after that job has been repaired
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_job_failed{job="ringrift",instance="a",name="sync",user="root"}', values: '1x7 0x1 1x7 0x1 1x7 0x1 1x7 0x1 1x7 0x1 1x7 0x1 0x30'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing"}'
+        eval_time: 20m30s
+        exp_samples: []
   - name: RingriftJobFailed is quiet when a retry starts
     interval: 15s
     input_series:

@@ -1,7 +1,8 @@
 # Alert rules. Scrape every node, observers too, about every 15 seconds, with one job per cluster.
 #
 # Nodes are scraped at different times, so a transfer can briefly look like two leaders, or none. Rules that compare nodes
-# therefore wait for a few scrapes. alerts.test.yaml shows when each alert fires and when it does not.
+# therefore wait for a few scrapes. They also ignore a target that is down, because federation keeps its last samples for
+# five minutes. alerts.test.yaml shows when each alert fires and when it does not.
 groups:
   - name: ringrift-p2p
     rules:
@@ -45,8 +46,13 @@ groups:
       - alert: RingriftAllNodesDown
         # In this case the rules above have no data. The first line selects the jobs that scrape ringrift-p2p. `up` may be
         # absent rather than 0: if Prometheus restarts during the outage, no node is left to list the targets.
+        #
+        # A job that has never worked is known only by its name. If it has no targets either, only Prometheus's own metrics
+        # show that it exists.
         expr: >-
-          max by (job) (max_over_time(ringrift_p2p_build_info[7d]))
+          (max by (job) (max_over_time(ringrift_p2p_build_info[7d]))
+          or max by (job) (up{job="ringrift"})
+          or max by (job) (label_replace(prometheus_sd_discovered_targets{config="ringrift"} == 0, "job", "ringrift", "", "")))
           unless on (job) up == 1
         for: 1m
         labels: {severity: critical}
@@ -70,9 +76,9 @@ groups:
         # by their term, in case a clone has the same name. A target that lacks those metrics counts by itself.
         expr: >-
           count by (job) (count_values by (job, member) ("term",
-          max by (job, instance) (ringrift_p2p_term and ringrift_p2p_is_leader == 1)
+          max by (job, instance) (ringrift_p2p_term and ringrift_p2p_is_leader == 1 unless on (job, instance) up == 0)
           + on (job, instance) group_right () 0 * ringrift_quorum_margin)
-          or max by (job, instance) (ringrift_p2p_is_leader == 1
+          or max by (job, instance) (ringrift_p2p_is_leader == 1 unless on (job, instance) up == 0
           unless on (job, instance) (ringrift_p2p_term and on (job, instance) ringrift_quorum_margin))) > 1
         for: 1m
         labels: {severity: critical}
@@ -93,7 +99,8 @@ groups:
       - alert: RingriftLeadersDisagree
         # Longer than a one-minute lease: until that expires, some nodes may report the previous leader.
         expr: >-
-          max by (job) (ringrift_p2p_leader_id > 0) != min by (job) (ringrift_p2p_leader_id > 0)
+          max by (job) (ringrift_p2p_leader_id > 0 unless on (job, instance) up == 0)
+          != min by (job) (ringrift_p2p_leader_id > 0 unless on (job, instance) up == 0)
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -195,7 +202,9 @@ groups:
           runbook: docs/runbook.md#too-many-elections
 
       - alert: RingriftNotScraped
-        expr: up == 0 and on (job) max by (job) (max_over_time(ringrift_p2p_build_info[1d]))
+        expr: >-
+          up == 0 and on (job) max by (job) (max_over_time(ringrift_p2p_build_info[1d]))
+          or up{job="ringrift"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -240,14 +249,18 @@ groups:
             ringrift_p2p_datagrams_rejected_total shows which.
           runbook: docs/runbook.md#a-node-rejects-datagrams
       - alert: RingriftWorkFails
-        # A lost lease is not the fault of the work.
+        # A lost lease is not the fault of the work. A program whose runs last over five minutes never makes its leader
+        # resign, so three crashes count too.
         expr: >-
           increase(ringrift_p2p_work_failures_total[15m]) > 0
           unless increase(ringrift_p2p_work_failures_total[15m]) - increase(ringrift_p2p_lease_resignations_total[15m]) < 0.5
+          or increase(ringrift_p2p_work_crashes_total[30m]) > 2.5 and increase(ringrift_p2p_work_crashes_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} resigned because its leader work or health check failed'
-          description: 'The log of that node has the reason, and with leader work, so does `work.last_failure` in GET /status.'
+          summary: 'The leader work or health check of {{ $labels.instance }} is failing'
+          description: >-
+            That node has resigned, or its program keeps crashing. Its log has the reason, and with leader work, so does `work`
+            in GET /status.
           runbook: docs/runbook.md#work-queue-not-being-processed
       - alert: RingriftLeaderUnhealthy
         expr: max by (job) (ringrift_p2p_problem{problem="leader_unhealthy"}) == 1
@@ -480,7 +493,15 @@ groups:
       # Jobs of `ringrift-p2p once`. Only the leader exports them, so the rules drop `instance`.
       - alert: RingriftJobFailed
         # The range bridges a change of leader, and `for` gives another machine time to retry an interrupted run.
-        expr: min by (job, name, user) (min_over_time(ringrift_p2p_job_failed[1m])) == 1
+        #
+        # A frequent job may succeed too often for that. It counts if it has recovered three times in half an hour, has been
+        # failed for most of that time, and has failed again lately.
+        expr: >-
+          min by (job, name, user) (min_over_time(ringrift_p2p_job_failed[1m])) == 1
+          or max by (job, name, user) (max_over_time(ringrift_p2p_job_failed[5m])) == 1
+          and max by (job, name, user) (resets(ringrift_p2p_job_failed[30m])) >= 3
+          and sum by (job, name, user) (sum_over_time(ringrift_p2p_job_failed[30m]))
+          / sum by (job, name, user) (count_over_time(ringrift_p2p_job_failed[30m])) > 0.5
         for: 2m
         labels: {severity: warning}
         annotations:

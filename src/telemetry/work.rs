@@ -17,6 +17,11 @@ const RESTART_OVERDUE_AFTER: Duration = Duration::from_secs(5);
 /// The exit status of `timeout`, with which people recycle a program.
 const TIMED_OUT: u8 = 124;
 
+/// Returns whether a command that exited with `code` after `run_time` ended on purpose.
+pub(crate) fn is_deliberate_exit(code: u8, run_time: Duration) -> bool {
+    code == 0 || (code == TIMED_OUT && run_time >= STABLE_AFTER)
+}
+
 /// Why a voter is unhealthy. It is displayed as a clause in which "it" is that voter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unhealthy {
@@ -161,8 +166,7 @@ impl CommandExits {
             self.crashes = 0;
         }
 
-        let is_deliberate = code == 0 || (code == TIMED_OUT && run_time >= STABLE_AFTER);
-        if is_deliberate || run_time >= CRASH_WINDOW {
+        if is_deliberate_exit(code, run_time) || run_time >= CRASH_WINDOW {
             self.forget_failures();
         } else {
             self.crashes = self.crashes.saturating_add(1);

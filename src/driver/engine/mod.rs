@@ -71,7 +71,7 @@ use crate::store::{removals, text_file};
 use crate::system::clock::Clock;
 use crate::telemetry::Metrics;
 use crate::telemetry::events::{is_published, log_event};
-use crate::telemetry::work::Unhealthy;
+use crate::telemetry::work::{Unhealthy, is_deliberate_exit};
 use crate::work::policy::health::HealthTracker;
 use crate::work::policy::{Action, Observation, WorkPolicy};
 use crate::work::supervisor::{SupervisorLink, SupervisorMessage};
@@ -530,8 +530,11 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             self.handles.metrics.totals.work_failures.add(1);
         }
         self.policy.on_report(&report, self.work.as_ref().and_then(Work::current_term));
-        if matches!(report, RunnerReport::CommandRestarts { .. }) {
+        if let RunnerReport::CommandRestarts { code, ran, .. } = report {
             self.handles.metrics.totals.work_restarts.add(1);
+            if !is_deliberate_exit(code, ran) {
+                self.handles.metrics.totals.work_crashes.add(1);
+            }
         }
 
         let now = self.clock.now();
@@ -892,6 +895,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             log_health_change(info.unhealthy.load().as_deref(), self.policy.problem());
         }
         self.policy.publish(info);
+        let is_running = info.work.load().phase(self.clock.now()).is_running();
+        self.handles.metrics.totals.work_running.set(is_running.into());
         self.run_work_actions();
     }
 }

@@ -39,6 +39,9 @@ pub struct Totals {
     pub work_failures: AtomicValue,
     pub lease_resignations: AtomicValue,
     pub work_restarts: AtomicValue,
+    pub work_crashes: AtomicValue,
+    /// Whether a run of the leader's work is under way on this node.
+    pub work_running: AtomicValue,
     pub clock_steps: AtomicValue,
     pub suspends: AtomicValue,
     /// The number of peers currently reached over TCP.
@@ -366,6 +369,10 @@ families! {
         "Times that this leader stopped its work because its lease was about to expire. These also count as work failures.";
     COUNTER ringrift_p2p_work_restarts_total = |s| &s.totals.work_restarts,
         "Times that the `exec` command exited and was restarted, or that `health.restart_after` restarted the work.";
+    COUNTER ringrift_p2p_work_crashes_total = |s| &s.totals.work_crashes,
+        "Restarts of the `exec` command after an exit that was not deliberate, as status 0 is.";
+    GAUGE ringrift_p2p_work_running = |s| &s.totals.work_running,
+        "1 if the leader's work runs on this node: `on_gain` has succeeded, and the command is neither waiting for a restart nor stopping.";
     COUNTER ringrift_p2p_clock_steps_total = |s| &s.totals.clock_steps,
         "Wall clock steps of at least half a second on this machine.";
     COUNTER ringrift_p2p_suspends_total = |s| &s.totals.suspends,

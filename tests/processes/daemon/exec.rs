@@ -308,3 +308,28 @@ fn command_inherits_neither_priority_nor_oom_score() {
     let read = || std::fs::read_to_string(cluster.dir.path().join("limits")).ok();
     assert_eq!(wait_for("the command's output", read), "0\n0\n");
 }
+
+#[test]
+fn metrics_show_where_the_command_runs_and_count_only_its_crashes() {
+    let (mut cluster, journal) = journaled_cluster();
+    let script =
+        "echo >>runs; case $(wc -l <runs) in 1) exit 0 ;; 2) exit 3 ;; *) exec sleep 600 ;; esac";
+    start_all(&mut cluster, &journal, script);
+    let (leader, _) = cluster.wait_agreed(&ALL);
+    let metric = |node, name| cluster.metric(node, &format!("ringrift_p2p_work_{name}")) as u64;
+    let wait_for_work_on = |expected: Option<usize>| {
+        let is_right = |node| (metric(node, "running") == 1) == (Some(node) == expected);
+        wait_for("the gauge", || ALL.into_iter().all(is_right).then_some(()));
+    };
+    let work = |verb| {
+        let output = cluster.cli(leader, &["work", verb]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+
+    wait_for("two restarts", || (metric(leader, "restarts_total") == 2).then_some(()));
+    wait_for_work_on(Some(leader));
+    work("restart");
+    work("stop");
+    wait_for_work_on(None);
+    assert_eq!(metric(leader, "crashes_total"), 1);
+}

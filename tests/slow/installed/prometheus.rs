@@ -235,7 +235,6 @@ fn tiles_say_none_only_if_a_node_is_scraped() {
     const MARGIN: &str = r#"ringrift_quorum_margin{job="$job",instance="a",member="a"}"#;
     const PROBLEM: &str = r#"ringrift_p2p_problem{job="$job",instance="a",problem="stalls"}"#;
 
-    let mut promtool = tool("promtool");
     let dashboard: Value =
         serde_json::from_str(&read_repo_file("config/grafana/ringrift.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
@@ -263,16 +262,11 @@ fn tiles_say_none_only_if_a_node_is_scraped() {
 
     let series =
         [LEADER, MARGIN, PROBLEM].map(|series| json!({"series": series, "values": "1 0 stale"}));
-    let tests =
-        json!({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": checks}]});
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, tests.to_string()).unwrap();
-    run_checked(promtool.args(["test", "rules"]).arg(file.path()));
+    run_query_tests(&series, &checks);
 }
 
 #[test]
 fn dashboard_counts_a_node_once_however_often_it_is_scraped() {
-    let mut promtool = tool("promtool");
     let dashboard: Value =
         serde_json::from_str(&read_repo_file("config/grafana/ringrift.json")).unwrap();
     let mut queries = Vec::new();
@@ -310,9 +304,56 @@ fn dashboard_counts_a_node_once_however_often_it_is_scraped() {
         let samples = json!([{"labels": "{}", "value": 1}]);
         checks.push(json!({"expr": is_equal, "eval_time": "10m", "exp_samples": samples}));
     }
+    run_query_tests(&series, &checks);
+}
+
+#[test]
+fn dashboard_shows_leader_work_and_jobs() {
+    let dashboard: Value =
+        serde_json::from_str(&read_repo_file("config/grafana/ringrift.json")).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap();
+
+    let mut series = Vec::new();
+    for (metric, labels, values) in [
+        ("quorum_margin", r#"instance="1",member="a""#, "1x60"),
+        ("quorum_margin", r#"instance="2",member="b""#, "1x60"),
+        ("p2p_work_running", r#"instance="1""#, "1x30 0x29"),
+        ("p2p_work_running", r#"instance="2""#, "0x30 1x29"),
+        ("p2p_work_restarts_total", r#"instance="1""#, "0x9 2x50"),
+        ("p2p_work_restarts_total", r#"instance="2""#, "0x39 1x20"),
+        ("p2p_job_failed", r#"name="backup",user="root""#, "1x60"),
+        ("p2p_job_failed", r#"name="sync",user="app""#, "1x60"),
+        ("p2p_job_last_outcome", r#"name="sync",user="app",outcome="running""#, "1x60"),
+        ("p2p_job_last_success_timestamp_seconds", r#"name="sync",user="app""#, "60x60"),
+    ] {
+        let name = format!(r#"ringrift_{metric}{{job="$job",{labels}}}"#);
+        series.push(json!({"series": name, "values": values}));
+    }
+
+    let (backup, sync) = (r#"{name="backup",user="root"}"#, r#"{name="sync",user="app"}"#);
+    let mut checks = Vec::new();
+    for (title, samples) in [
+        ("Where the leader's work runs", json!([{"labels": r#"{member="b"}"#, "value": 1}])),
+        ("Restarts of the leader's program per hour", json!([{"labels": "{}", "value": 3}])),
+        (
+            "State of each job",
+            json!([{"labels": backup, "value": 1}, {"labels": sync, "value": 2}]),
+        ),
+        ("Last success of each job", json!([{"labels": sync, "value": 60_000}])),
+    ] {
+        let panel = panels.iter().find(|panel| panel["title"] == title).expect(title);
+        let query = &panel["targets"][0]["expr"];
+        checks.push(json!({"expr": query, "eval_time": "60m", "exp_samples": samples}));
+    }
+
+    run_query_tests(&series, &checks);
+}
+
+/// Evaluates queries over series that have one sample a minute.
+fn run_query_tests(series: &[Value], checks: &[Value]) {
     let tests =
         json!({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": checks}]});
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, tests.to_string()).unwrap();
-    run_checked(promtool.args(["test", "rules"]).arg(file.path()));
+    run_checked(tool("promtool").args(["test", "rules"]).arg(file.path()));
 }

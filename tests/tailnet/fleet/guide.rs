@@ -38,6 +38,7 @@ pub fn follow() -> Site {
         _,
         _,
         monitor,
+        check_targets,
         _,
         _,
         _,
@@ -89,6 +90,7 @@ pub fn follow() -> Site {
     server.write("/etc/prometheus/prometheus.yml", &config);
     server.run("rm -rf /var/lib/prometheus/metrics2/*");
     server.run(&monitor);
+    server.wait_until(&format!("[ \"$({} | grep -c ' up$')\" = 6 ]", check_targets.trim()));
     server.assert_fails(&format!("curl -sS -m 1 {}:8770/health", a.public_ip()), "(28)");
     site
 }
