@@ -11,6 +11,8 @@ pub enum LastResponse {
     Leads,
     /// The voter released its term.
     Released,
+    /// The voter's supervisor, or its next process, released the term of a process that has exited.
+    Exited,
     Campaigning,
     /// The voter granted this node's pre-vote.
     PreVoteGranted,
@@ -34,6 +36,7 @@ impl LastResponse {
     pub const fn of(message: &Message) -> Option<Self> {
         Some(match message {
             Message::Heartbeat(_) => Self::Leads,
+            Message::Release(release) if release.dead => Self::Exited,
             Message::Release(_) | Message::TimeoutNow(_) => Self::Released,
             Message::VoteRequest(_) => Self::Campaigning,
             Message::PreVoteReply(reply) => match reply.result {
@@ -75,6 +78,7 @@ impl LastResponse {
         let (code, text) = match self {
             Self::Leads => ("leads", "leads"),
             Self::Released => ("released", "stepped down"),
+            Self::Exited => ("released", "its process ended"),
             Self::Campaigning => ("stands", "is a candidate"),
             Self::PreVoteGranted => ("would_vote", "would vote for this node"),
             Self::PreVoteRejected(_) => ("would_not_vote", "would not vote for this node"),
@@ -101,6 +105,7 @@ impl LastResponse {
             }
             Self::Leads
             | Self::Released
+            | Self::Exited
             | Self::Campaigning
             | Self::PreVoteGranted
             | Self::Outranks
@@ -149,3 +154,18 @@ const fn rejection_text(reason: TransferRejection) -> &'static str {
 const NEWER_VOTER_SET: &str = "it has a newer or more recently confirmed voter set";
 const ABSTAINS: &str = "it restarted and is abstaining until any earlier promise expires";
 const STORE_FAILED: &str = "it cannot write its vote store";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringrift_wire::{Release, VoterSetId};
+
+    #[test]
+    fn crash_release_is_no_step_down() {
+        for (dead, expected) in [(false, LastResponse::Released), (true, LastResponse::Exited)] {
+            let release = Release { set: VoterSetId::default(), nonce: 1, term: 1, dead };
+            assert_eq!(LastResponse::of(&Message::Release(release)), Some(expected));
+            assert_eq!(expected.summary().code, "released");
+        }
+    }
+}
