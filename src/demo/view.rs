@@ -138,17 +138,20 @@ impl ClusterTable {
             Some(pid) => format!("To kill the leader, run in another terminal: kill -9 {pid}"),
             None => String::new(),
         });
-        // The page must survive that command. The last voter is the least likely to lead later.
-        let survivor =
-            self.rows.iter().rfind(|row| row.is_alive && Some(row.name.as_str()) != leader);
-        lines.push(match survivor.or(leader_row) {
-            Some(row) => format!("Status page: http://{}", row.address),
-            None => String::new(),
-        });
+        lines.push(self.page_link().unwrap_or_default());
         lines.push(String::new());
 
         lines.extend(fixed_height_lines(&self.reply, REPLY_LINES));
         lines
+    }
+
+    /// Returns the line that links to a status page, unless no voter is alive.
+    fn page_link(&self) -> Option<String> {
+        // The page must survive a kill of the leader. The last voter is the least likely to lead later.
+        let leader = self.leader.as_ref().map(|leader| &leader.name);
+        let alive = self.rows.iter().filter(|row| row.is_alive);
+        let row = alive.max_by_key(|row| Some(&row.name) != leader)?;
+        Some(format!("Status page: http://{}", row.address))
     }
 }
 
@@ -350,6 +353,14 @@ fn changes(previous: Option<&ClusterTable>, now: &ClusterTable) -> Vec<String> {
     if new_leader != old_leader && (new_leader.is_some() || previous.is_some()) {
         lines.push(now.headline(old_leader.map(|(name, _)| name.as_str())));
     }
+
+    // Without a leader, voters come and go, and the link would change with each.
+    let link_of = |table: &ClusterTable| table.leader.as_ref().and(table.page_link());
+    if let Some(link) = link_of(now)
+        && previous.and_then(link_of).as_ref() != Some(&link)
+    {
+        lines.push(link);
+    }
     lines
 }
 
@@ -397,6 +408,7 @@ mod tests {
                 "b started as process 2 at 127.0.0.1:8770",
                 "2 of 2 voters alive",
                 "a leads in term 7",
+                "Status page: http://127.0.0.1:8770",
             ]
         );
         assert_eq!(changes(Some(&table(Some("a"))), &table(Some("a"))), [""; 0]);
