@@ -59,13 +59,12 @@ fn local_browser_is_told_how_to_get_buttons() {
     assert_no_buttons(&browser, "cannot tell which user", &remedies);
     assert_readable(&browser, "no-buttons");
 
+    // The page stays open from here on.
     restart(&mut cluster, Some(""));
-    browser.open(&url);
     assert_no_buttons(&browser, "token is empty", &[TOKEN_VARIABLE]);
 
     cluster.config.append("http.admin_group: all\n");
     restart(&mut cluster, None);
-    browser.open(&url);
     browser.wait("document.querySelector('[data-verb=drain]:enabled') !== null");
 }
 

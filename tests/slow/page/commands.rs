@@ -1,8 +1,11 @@
 //! The commands of the page, and its replies to them.
 
+use super::browser::Browser;
 use super::{THREE, assert_readable, confirm_command, open, request_command, run_command};
 use super::{shows_leader, start_three};
 use support::cluster::{Timing, on_loopback};
+use support::harness::needs;
+use support::process::{Process, program};
 use support::{NAMES, wait_for};
 
 const HAS_NO_REPLY: &str = "document.getElementById('said').textContent === ''";
@@ -59,6 +62,116 @@ fn reply_says_what_was_done_while_that_holds() {
     run_command(&browser, "step_down");
     browser.wait_text("said", "Rejected");
     assert_readable(&browser, "rejected");
+    run(node, "resume");
+    browser.wait(HAS_NO_REPLY);
+}
+
+#[test]
+fn drain_says_what_it_stops_and_which_locks_remain() {
+    let (cluster, browser, leader) = start_three(on_loopback(3, Timing::LONG), &[]);
+    let [node, other] = [1, 2].map(|offset| (leader + offset) % THREE.len());
+    let lock = |node: usize| {
+        let mut command = cluster.cli(node, &["lock", "myapp"]);
+        command.args(["--", "sleep", "600"]);
+        Process::start(command, cluster.dir.path(), &format!("lock-{node}"))
+    };
+    let _holder = lock(node);
+    open(&cluster, &browser, node);
+    browser.wait_text("locks", "myapp");
+
+    request_command(&browser, "drain");
+    browser.wait_text("ask-text", "programs under locks stop");
+    confirm_command(&browser);
+    browser.wait_text("said", "still holds myapp");
+
+    let _waiter = lock(other);
+    let has_drained = format!("{} has been drained.", NAMES[node]);
+    browser.wait(&format!("document.getElementById('said').innerText === '{has_drained}'"));
+}
+
+#[test]
+fn transfer_mentions_failback_only_if_it_is_on() {
+    for has_failback in [true, false] {
+        let cluster = on_loopback(3, Timing::LONG);
+        cluster.config.append(&format!("election.failback: {has_failback}\n"));
+        let (cluster, browser, leader) = start_three(cluster, &[]);
+        open(&cluster, &browser, leader);
+
+        request_command(&browser, "transfer");
+        assert_eq!(browser.text("ask-text").contains("Failback"), has_failback);
+    }
+}
+
+#[test]
+fn missing_response_is_reported_until_the_node_is_back() {
+    let (mut cluster, browser, leader) = start_three(on_loopback(3, Timing::LONG), &[]);
+    let node = (leader + 1) % THREE.len();
+    open(&cluster, &browser, node);
+
+    request_command(&browser, "drain");
+    cluster.kill(node);
+    confirm_command(&browser);
+    browser.wait_text("lost", "not responding");
+    browser.wait_text("said", "No response");
+
+    cluster.start(node);
+    browser.wait(HAS_NO_REPLY);
+}
+
+#[test]
+fn worker_page_gives_the_command() {
+    let cluster = on_loopback(3, Timing::LONG);
+    cluster.encrypt();
+    let (cluster, browser, _) = start_three(cluster, &[]);
+    let _worker = cluster.start_extra("worker", "127.0.0.77", &cluster.dir.path().join("worker"));
+    let drain = || {
+        let mut command = program(cluster.net(0));
+        command
+            .args(["drain", "--url", "127.0.0.77"])
+            .output()
+            .unwrap()
+            .status
+            .success()
+            .then_some(())
+    };
+    wait_for("the drain of the worker", drain);
+
+    browser.open("http://127.0.0.77:8770/");
+    browser.wait_text("commands-about", "sudo ringrift-p2p resume");
+}
+
+#[test]
+fn longest_names_fit_a_phone() {
+    let cluster = on_loopback(3, Timing::LONG);
+    let names = ["a", "b", "c"].map(|letter| letter.repeat(63));
+    let mut file = format!("voters: [{}]\nhttp.admin_group: all\nhosts:\n", names.join(", "));
+    for (name, node) in names.iter().zip(THREE) {
+        file += &format!("  {name}: {{address: {0}, bind: {0}}}\n", cluster.address(node));
+    }
+    std::fs::write(cluster.dir.path().join("long.yaml"), file).unwrap();
+
+    needs(&["chromium-headless-shell"]);
+    let _nodes = names.each_ref().map(|name| {
+        let mut command = program(cluster.net(0));
+        command.args(["run", "--config", "long.yaml", "--node", name, "--data-dir", name]);
+        command.current_dir(cluster.dir.path());
+        Process::start(command, cluster.dir.path(), name)
+    });
+    let leads = |&node: &usize| {
+        cluster.try_status(node).is_some_and(|status| status.0["is_leader"] == true)
+    };
+    let leader = wait_for("a leader", || THREE.into_iter().find(leads));
+    let browser = Browser::start(cluster.net(0), cluster.dir.path());
+    open(&cluster, &browser, leader);
+
+    request_command(&browser, "transfer");
+    assert_readable(&browser, "long-question");
+    let dialog_fits = "(box => box.scrollWidth <= box.clientWidth)(document.getElementById('ask'))";
+    assert_eq!(browser.evaluate(dialog_fits), true);
+
+    confirm_command(&browser);
+    browser.wait("document.getElementById('said').className !== 'pending'");
+    assert_readable(&browser, "long-reply");
 }
 
 #[test]

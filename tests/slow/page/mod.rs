@@ -337,6 +337,8 @@ fn admin_token_is_requested_and_never_stored() {
     };
     step_down_with_token("another");
     browser.wait_text("said", "rejected this admin token");
+    enter_token(&browser, "corrected");
+    assert_eq!(browser.text("said"), "");
     step_down_with_token(&format!("\u{201c}{TOKEN}\u{201d}"));
     browser.wait_text("said", "Nothing was sent");
     assert_eq!(cluster.wait_agreed(&ALL).0, leader);

@@ -56,6 +56,7 @@ const SECURITY_HEADERS: [(&str, &str); 4] = [
 pub(super) fn response(context: &RequestContext<'_>, post_policy: PostPolicy) -> HttpResponse {
     let body = PAGE
         .replacen("{posts}", post_policy.as_str(), 1)
+        .replacen("{failback}", &context.view.status.election.failback.to_string(), 1)
         .replacen("{events}", &kinds().map(|kind| kind.name).collect::<Vec<_>>().join(" "), 1)
         .replace("{usual_loss}", &(NORMAL_LOSS / 10).to_string())
         .replace("{cluster}", &escape_html(&context.info.config.cluster))
@@ -182,7 +183,9 @@ mod tests {
             let body = page(posts).body;
             assert!(body.contains(&format!("data-posts=\"{}\"", posts.as_str())), "{posts:?}");
             assert!(body.contains("<title>nebius-backbone-1</title>"));
-            for placeholder in ["{posts}", "{cluster}", "{node}", "{usual_loss}", "{events}"] {
+            for placeholder in
+                ["{posts}", "{failback}", "{cluster}", "{node}", "{usual_loss}", "{events}"]
+            {
                 assert!(!body.contains(placeholder), "{placeholder} was not replaced");
             }
         }

@@ -7,6 +7,7 @@
   const FETCH_TIMEOUT = 5000;
   const POLL_INTERVAL = 2000;
   const RETRY_INTERVAL = 1000;
+  const START_TIME_TOLERANCE = 2000;
   const RECENT_ELECTIONS = 8;
   const SEARCHABLE_OBSERVERS = 12;
   const COLLAPSED_OBSERVERS = 50;
@@ -18,11 +19,17 @@
   let data = null;
   let updatedAt = null;
   let lost = false;
+  let reconnections = 0;
   let busy = false;
   let refreshPending = false;
   let timer = 0;
   let source = null;
   let showAllObservers = false;
+
+  // The node's settings, and the process that they came from.
+  let mode = root.dataset.posts;
+  let hasFailback = root.dataset.failback === "true";
+  let settingsFrom = null;
 
   // The prefix of the node's routes, or null until it is known.
   let apiPrefix = null;
@@ -205,10 +212,11 @@
       const [status, election, members, health] = await Promise.all(
         ["/status", "/election/status", "/members", "/health"].map(get)
       );
+      await followRestart(status);
       data = { status, election, members, health };
       markConnected();
       render();
-      expireReply(begun);
+      updateReply(begun);
       fetchJobs(status);
       // A large cluster on a slow link is polled less often, but a live page must stay recent.
       pause = Math.max(POLL_INTERVAL, Math.min(10 * (performance.now() - begun), 15000));
@@ -220,8 +228,29 @@
     if (!document.hidden) timer = setTimeout(refresh, refreshPending ? 100 : pause);
   }
 
+  // Reads the settings in the page's markup again if another process of the node is responding.
+  async function followRestart(status) {
+    const startedAt = Date.parse(status.timestamp) - 1000 * status.uptime_seconds;
+    const current = { pid: status.pid, startedAt };
+    settingsFrom ??= current;
+    // In a container, every process has the same ID.
+    const isSame = current.pid === settingsFrom.pid;
+    if (isSame && Math.abs(startedAt - settingsFrom.startedAt) < START_TIME_TOLERANCE) return;
+
+    const markup = await request(location.href)
+      .then(response => response.text())
+      .catch(() => "");
+    const posts = markup.match(/data-posts="(\w+)"/);
+    if (!posts) return;
+
+    mode = posts[1];
+    hasFailback = markup.match(/data-failback="(\w+)"/)?.[1] === "true";
+    settingsFrom = current;
+  }
+
   function markConnected() {
     updatedAt = new Date();
+    if (lost) reconnections += 1;
     if (lost || !root.classList.contains("live")) {
       lost = false;
       root.classList.remove("lost");
@@ -244,7 +273,7 @@
 
       document.title = `(disconnected) ${root.dataset.node}`;
       pendingCommand?.abort();
-      if (reply) clearReply();
+      if (reply?.describesCluster) clearReply();
       renderActions();
       if (data) {
         showStale();
@@ -1152,7 +1181,7 @@
 
   const percentage = value => (value === null ? "–" : `${Math.round(value)}%`);
 
-  function renderThisNode(status, { drained, why, preemption }) {
+  function renderThisNode(status, { drained, why }) {
     const facts = [];
     const add = (name, text) => facts.push(el("dt", {}, name), el("dd", {}, ...commandsIn(text)));
     add("Role", status.role + (drained ? ", drained" : ""));
@@ -1160,11 +1189,6 @@
 
     if (why.not_leading) add("Why not the leader", why.not_leading);
     if (why.no_preemption) add("Why no preemption", why.no_preemption);
-    if (preemption) {
-      let text = `by ${preemption.candidate}, blocked by: ${humanize(preemption.blocked_by)}`;
-      if (preemption.in_seconds) text += `, ${duration(preemption.in_seconds)}`;
-      add("Preemption", text);
-    }
 
     if (data.members.local_health > 0) add("Network", "some of this node's probes are failing");
     const { disk_percent: disk, memory_percent: memory, cpu_percent: cpu } = data.health;
@@ -1178,8 +1202,6 @@
   }
 
   // Admin commands, shown only if the node would accept them. Each requires confirmation.
-  const mode = root.dataset.posts;
-
   // `id` is the node that the user has confirmed the command for, and `to` a transfer's target.
   const ACTIONS = {
     step_down: {
@@ -1198,7 +1220,11 @@
       ask: (id, to) => [
         `Transfer leadership to ${to}?`,
         `${id} remains the leader until ${to} confirms that it is ready. ` +
-          "Otherwise nothing changes."
+          "Otherwise nothing changes." +
+          (hasFailback
+            ? ` Failback is on, so any voter that outranks ${to} later takes over again, unless ` +
+              "you drain that voter."
+            : "")
       ],
       body: to => ({ to }),
       done: (id, body) => `${id} has handed over. ${describeLeader(body)}`
@@ -1208,10 +1234,12 @@
       name: "Drain",
       ask: id => [
         `Drain ${id}?`,
-        "It will not lead until it is resumed, even after a restart. If it is the leader, it " +
-          "transfers leadership first."
+        "If it is the leader, it stops the leader's work and transfers leadership. Its services " +
+          "and other programs under locks stop too, and move to a machine that waits for their " +
+          "lock. A running job finishes. Until it is resumed, even after a restart, it does not " +
+          "lead, and comes last for locks and jobs."
       ],
-      done: id => `${id} has been drained.`,
+      done: id => `${id} has been drained.${describeRemainingLocks(id)}`,
       leavesDrained: true
     },
     resume: {
@@ -1219,7 +1247,8 @@
       name: "Resume",
       ask: id => [
         `Resume ${id}?`,
-        "It becomes eligible to lead again. Leadership does not move immediately."
+        "It competes for locks and jobs again, and for leadership unless it is a witness. " +
+          "Leadership does not move immediately."
       ],
       done: id => `${id} has been resumed.`,
       leavesDrained: false
@@ -1230,6 +1259,21 @@
     body.leader_id
       ? `${body.leader_id} is the leader in term ${body.term}.`
       : "No successor is known yet.";
+
+  // A drain does not wait for locks to move.
+  function describeRemainingLocks(id) {
+    const table = data.status.summary?.table;
+    if (!table || table.lock_count > table.locks.length) {
+      return " `ringrift-p2p locks` shows whether it still holds locks.";
+    }
+
+    const names = table.locks.filter(lock => lock.holder === id).map(lock => `\`${lock.lock}\``);
+    if (!names.length) return "";
+    return (
+      ` It still holds ${names.join(", ")}. A lock moves only to a machine that waits for it, ` +
+      "and a running job finishes first."
+    );
+  }
 
   const USE_TERMINAL =
     "Without changing anything, run `sudo ringrift-p2p step-down`, `transfer`, `drain` or " +
@@ -1274,7 +1318,7 @@
   // Aborts the command that awaits its response, if there is one.
   let pendingCommand = null;
 
-  // The state that the displayed reply describes, or null if it describes none.
+  // The displayed reply, if it can become outdated. See `showReply`.
   let reply = null;
 
   function renderActions() {
@@ -1283,6 +1327,7 @@
     const voter = status.self.is_voter;
     const targets = transferTargets(status);
     const now = JSON.stringify([
+      mode,
       status.node_id,
       voter,
       status.is_leader,
@@ -1320,7 +1365,13 @@
         $("remedies").append(el("li", {}, ...codeIn(remedy)));
       }
     } else {
-      about.replaceChildren("Observers have no actions. Open a voter's page instead.");
+      const verb = isDrained ? "resume" : "drain";
+      about.replaceChildren(
+        ...commandsIn(
+          `Only voters have buttons. To ${verb} this node, run \`sudo ringrift-p2p ${verb}\` on ` +
+            "its machine."
+        )
+      );
     }
     $("buttons").replaceChildren(...parts);
   }
@@ -1335,7 +1386,10 @@
 
   const enteredToken = () => $("token").value.trim();
 
-  $("token").addEventListener("input", updateButtons);
+  $("token").addEventListener("input", () => {
+    if (reply?.concernsToken) clearReply();
+    updateButtons();
+  });
 
   function actionButton(verb, choice) {
     const node = el("button", { type: "button", "data-verb": verb }, `${ACTIONS[verb].name}\u2026`);
@@ -1388,13 +1442,15 @@
       showReply(
         "bad",
         "Nothing was sent, because the token contains a space or a character outside ASCII, " +
-          "such as a curly quote."
+          "such as a curly quote.",
+        { concernsToken: true }
       );
       return;
     }
 
     const wait = data.status.is_leader ? " The leader's work may take a while to stop." : "";
     showReply("pending", `Waiting for ${id}\u2026${wait}`);
+    const earlierReconnections = reconnections;
     pendingCommand = new AbortController();
     updateButtons();
 
@@ -1407,7 +1463,9 @@
         showRefusal(response.status, body);
       }
     } catch (error) {
-      showReply("bad", `No response. ${MAY_HAVE_WORKED}`);
+      showReply("bad", `No response. ${MAY_HAVE_WORKED}`, {
+        isOutdated: () => reconnections > earlierReconnections
+      });
     }
 
     pendingCommand = null;
@@ -1435,8 +1493,14 @@
 
   function showSuccess(action, id, body) {
     const note = body.note ? ` Note: ${body.note}.` : "";
-    const described = { leader: body.leader_id, drained: action.leavesDrained };
-    showReply("", action.done(id, body) + note, described);
+    const describe = () => action.done(id, body) + note;
+    const hasOtherDrain = () =>
+      action.leavesDrained !== undefined && action.leavesDrained !== data.election.drained;
+    showReply("", describe(), {
+      describe,
+      describesCluster: true,
+      isOutdated: () => hasOtherDrain() || body.leader_id !== data.status.leader_id
+    });
   }
 
   function showRefusal(status, body) {
@@ -1444,23 +1508,48 @@
       showReply(
         "bad",
         "The node rejected this admin token, so nothing has changed. Enter the value of its " +
-          "`RINGRIFT_CLUSTER_AUTH_TOKEN`."
+          "`RINGRIFT_CLUSTER_AUTH_TOKEN`.",
+        { concernsToken: true, isOutdated: untilRestart() }
       );
     } else if (status === 401 || status === 403) {
-      showReply("bad", "The node no longer accepts commands from this page. Reload it to see why.");
+      showReply("bad", "The node no longer accepts commands from this page. Reload it to see why.", {
+        isOutdated: untilRestart()
+      });
     } else if (body.started || body.error_code === "TIMEOUT") {
       showReply("bad", `Not confirmed: ${body.error}. ${MAY_HAVE_WORKED}`);
     } else {
-      const leader = body.leader_id === undefined ? data.status.leader_id : body.leader_id;
-      showReply("bad", `Rejected: ${body.error}.`, { leader });
+      showRejection(body);
     }
   }
 
-  // `described` is the leader and the drain for which the text holds.
-  function showReply(kind, text, described) {
+  // Returns a function that tells whether the node has restarted since.
+  function untilRestart() {
+    const before = settingsFrom;
+    return () => settingsFrom !== before;
+  }
+
+  // A rejection holds until the leader changes, or another voter becomes able to take over.
+  function showRejection(body) {
+    const leader = body.leader_id === undefined ? data.status.leader_id : body.leader_id;
+    const targets = new Set(transferTargets(data.status));
+    const isOutdated = () => {
+      const current = transferTargets(data.status);
+      // The page may learn only after the rejection that a voter has dropped out.
+      for (const id of targets) if (!current.includes(id)) targets.delete(id);
+      return leader !== data.status.leader_id || current.some(id => !targets.has(id));
+    };
+    showReply("bad", `Rejected: ${body.error}.`, { describesCluster: true, isOutdated });
+  }
+
+  // Without `lifetime`, the reply stays until the next command. Its fields are optional:
+  // - `isOutdated` is called after each poll, and clears the reply by returning true.
+  // - `describe` returns the text as of that poll.
+  // - `describesCluster` clears the reply when the connection is lost.
+  // - `concernsToken` clears it when the token is edited.
+  function showReply(kind, text, lifetime) {
     $("said").className = kind;
     $("said").replaceChildren(...codeIn(text));
-    reply = described ? { ...described, shownAt: performance.now() } : null;
+    reply = lifetime ? { ...lifetime, shownAt: performance.now() } : null;
   }
 
   function clearReply() {
@@ -1471,11 +1560,14 @@
   // The status may lag behind a reply, so only a poll that began this much later can contradict it.
   const REPLY_LAG = 1000;
 
-  function expireReply(polledAt) {
-    if (!reply || polledAt < reply.shownAt + REPLY_LAG) return;
+  function updateReply(polledAt) {
+    if (!reply) return;
 
-    const hasOtherDrain = reply.drained !== undefined && reply.drained !== data.election.drained;
-    if (hasOtherDrain || reply.leader !== data.status.leader_id) clearReply();
+    if (polledAt >= reply.shownAt + REPLY_LAG && reply.isOutdated?.()) {
+      clearReply();
+    } else if (reply.describe) {
+      patch($("said"), codeIn(reply.describe()));
+    }
   }
 
   function logEvent(event) {
