@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use super::health::{Health, is_failing_voter, leader_work};
 use super::inspect::{FILE_WATCH_DELAY, Files, History, Installation, Progress};
+use super::markers::Backup;
 use super::monitor::{Monitor, SUMMARY_TIMEOUT};
 use super::plan::{self, Action, Encryption, Plan, Target};
 use super::{NewFile, Overrides};
@@ -25,6 +26,9 @@ use crate::rollout::{GUIDE, obstacle_on, refuse_if_any};
 use crate::terminal::text::{INDENT, sanitize};
 
 const ALLOW_OUTAGE: &str = "To go ahead anyway, add `--allow-outage`.";
+
+const AWAITING_START: &str =
+    "Waiting for the work, which is starting. To skip this, add `--force`.";
 
 const NOT_ALIVE: &str = "not alive; repeat this command once it is. A node that does not start, or \
     has missed a step of turning on encryption, needs the key and the file by hand";
@@ -57,7 +61,8 @@ pub(super) fn check(
     let Plan { targets, .. } = &plan;
     let monitor = Monitor::new(cluster, targets, &new.config);
     let has_restarts = targets.iter().any(|target| target.action == Action::Restart);
-    let (leader, health) = observe(&monitor, has_restarts && !overrides.force)?;
+    let awaits_start = has_restarts && !overrides.force;
+    let (leader, health) = observe(&monitor, awaits_start.then_some(AWAITING_START))?;
     if !overrides.force {
         obstacles.extend(check_health(targets, &leader, new));
     }
@@ -96,8 +101,11 @@ fn find_targets(
         in_parallel(&members, |(member, login)| Files::read(cluster, *member, login.clone()?, new));
     let mut history = History::new(results.iter().flatten().collect(), new);
     *targets = plan_targets(&history, new);
-    if history.depends_on_work() && !overrides.force {
-        let (leader, _) = observe(&Monitor::new(cluster, targets, &new.config), true)?;
+    // Only a forced undo does not wait for this, because it is the way out of a file that does not work.
+    let is_forced_undo = overrides.force && new.backup == Backup::Undone;
+    if history.depends_on_work() && !is_forced_undo {
+        let notice = "Waiting for the work, which is starting, to see if the installed file works.";
+        let (leader, _) = observe(&Monitor::new(cluster, targets, &new.config), Some(notice))?;
         history.settle(leader);
         *targets = plan_targets(&history, new);
     }
@@ -135,10 +143,11 @@ fn plan_targets(history: &History<'_>, new: &NewFile) -> Vec<Target> {
     targets
 }
 
-fn observe(monitor: &Monitor<'_>, awaits_start: bool) -> Result<(StatusResponse, Health), Failure> {
-    monitor
-        .observe(awaits_start)
-        .map_err(|error| Failure::refused(error.to_string()).nothing_changed())
+fn observe(
+    monitor: &Monitor<'_>,
+    notice: Option<&str>,
+) -> Result<(StatusResponse, Health), Failure> {
+    monitor.observe(notice).map_err(|error| Failure::refused(error.to_string()).nothing_changed())
 }
 
 /// Describes how the new file would cut off a node that runs with `--join`.

@@ -58,12 +58,12 @@ impl<'a> Monitor<'a> {
         Err(error)
     }
 
-    /// Returns the leader's status and what is healthy now. With `awaits_start`, first waits for work
-    /// that is starting, which would otherwise count as broken, and so go unguarded.
-    pub(super) fn observe(&self, awaits_start: bool) -> Result<(StatusResponse, Health), Error> {
+    /// Returns the leader's status and what is healthy now. With a `notice` to show meanwhile, first
+    /// waits for work that is starting, which would otherwise count as broken, and so go unguarded.
+    pub(super) fn observe(&self, notice: Option<&str>) -> Result<(StatusResponse, Health), Error> {
         let environment = self.cluster.environment;
         let start = environment.elapsed();
-        let mut has_announced = false;
+        let mut pending_notice = notice;
         loop {
             let (status, locks) = match poll(environment, SUMMARY_TIMEOUT, || self.report()) {
                 Err(Error::Failed(_)) if self.leader().is_err() => {
@@ -77,14 +77,13 @@ impl<'a> Monitor<'a> {
                 work.unserved_seconds
                     .is_some_and(|seconds| seconds.max(waited) < work.allowance_seconds)
             });
-            if !awaits_start || !is_starting {
+            if notice.is_none() || !is_starting {
                 let health = Health::observe(&status, &locks);
                 return Ok((status, health));
             }
 
-            if !core::mem::replace(&mut has_announced, true) {
-                environment
-                    .print("Waiting for the work, which is starting. To skip this, add `--force`.");
+            if let Some(notice) = pending_notice.take() {
+                environment.print(notice);
             }
             environment.sleep(POLL_INTERVAL);
         }

@@ -508,12 +508,24 @@ fn interrupted_file_that_every_node_ran_with_is_restored() {
 #[test]
 fn interrupted_file_is_restored_although_its_work_was_still_starting() {
     let is_everywhere = |state: &State| state.hosts.values().all(|host| host.runs(&with(SETTING)));
-    let model = interrupt(|| Model::new(OLD), &with(SETTING), is_everywhere);
-    model.state().restart_slow_work();
+    let starting_cluster = || {
+        let model = interrupt(|| Model::new(OLD), &with(SETTING), is_everywhere);
+        model.state().restart_slow_work();
+        model
+    };
 
-    let result = roll_out(&model, &with(&format!("{HEALTH}\n{CRASHES}")));
-    assert_fails(result, Exit::Unavailable, "is back");
-    assert!(is_everywhere(&model.state()));
+    for overrides in [Overrides::default(), FORCE] {
+        let model = starting_cluster();
+        let file = with(&format!("{HEALTH}\n{CRASHES}"));
+        let result = roll_out_with(&model, &file, &Options::default(), overrides);
+        assert_fails(result, Exit::Unavailable, "is back");
+        assert!(is_everywhere(&model.state()), "{overrides:?}");
+    }
+
+    let model = starting_cluster();
+    let previous = NewFile::parse(Path::new("copy.previous"), OLD.into(), false).unwrap();
+    model.run(|| config::run(&model, &Options::default(), &previous, FORCE)).unwrap();
+    assert!(!model.state().output.contains("which is starting"));
 }
 
 #[test]

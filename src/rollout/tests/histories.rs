@@ -280,10 +280,14 @@ impl History {
         force: bool,
         mishap: Mishap,
     ) -> Result<bool, TestCaseError> {
-        // With `--force`, a rollout does not wait to see whether work that is starting will serve.
-        let is_blind = force && self.model.state().is_work_starting();
-        let was_serving = is_serving(&self.model.state()) && !is_blind;
-        self.note_common_file(file, was_serving);
+        // With `--force`, work that is starting goes unguarded, and an undo does not wait for it at all.
+        let is_unguarded = force && self.model.state().is_work_starting();
+        let will_serve = is_serving(&self.model.state());
+        let was_serving = will_serve && !is_unguarded;
+        self.note_common_file(
+            file,
+            if path.ends_with(".previous") { was_serving } else { will_serve },
+        );
         let before = self.files();
         let new_file = NewFile::parse(Path::new(path), file.into(), false).unwrap();
         let overrides = Overrides { force, allow_outage: false };
