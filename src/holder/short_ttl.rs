@@ -23,13 +23,12 @@ struct Status {
 }
 
 /// Asks the node for the lease once, and then idles. Poll this beside the work, which it must not
-/// delay. Jobs are exempt.
+/// delay.
 ///
 /// Cron mails any output, so the warning goes only to a terminal, to the journal, or to the log that
 /// a service writes anyway.
 pub(super) async fn warn(config: &Config) -> ! {
     if let Some(ttl) = config.ttl
-        && config.job.is_none()
         && (config.service.is_some() || !is_stderr_mailed())
         && let Some(lease) = fetch_lease(&config.node).await
         && lease > MAX_TRANSIENT_LEASE

@@ -90,6 +90,17 @@ pub fn children_of(process: &str) -> Vec<Pid> {
     children
 }
 
+/// Returns a field of `/proc/PROCESS/status`, unless the process is gone or hidden.
+///
+/// The file need not be UTF-8, because the kernel cuts a process's name after 15 bytes.
+#[must_use]
+pub fn read_status_field(process: &str, field: &str) -> Option<String> {
+    let status = fs::read(format!("/proc/{process}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
+    Some(value.trim().to_owned())
+}
+
 /// Returns `roots` and all their descendants, parents first.
 #[must_use]
 pub fn with_descendants(roots: Vec<Pid>) -> Vec<Pid> {

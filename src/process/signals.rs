@@ -4,8 +4,10 @@
 //! They are meant for the program, which gets them directly, so nothing here forwards them.
 
 use nix::sys::signal::{SigSet, Signal};
-use std::{fs, io};
+use std::io;
 use tokio::signal::unix::SignalKind;
+
+use super::descendants::read_status_field;
 
 const USER_SIGNALS: [Signal; 2] = [Signal::SIGUSR1, Signal::SIGUSR2];
 
@@ -40,9 +42,7 @@ pub(super) fn discard_user_signals() -> io::Result<()> {
 /// gone.
 #[must_use]
 pub fn read_proc_sigset(process: &str, field: &str) -> SigSet {
-    let status = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    let hex = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    let bits = hex.and_then(|hex| u128::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0);
+    let hex = read_status_field(process, field);
+    let bits = hex.and_then(|hex| u128::from_str_radix(&hex, 16).ok()).unwrap_or(0);
     Signal::iterator().filter(|&signal| (bits >> (signal as i32 - 1)) & 1 == 1).collect()
 }

@@ -8,6 +8,8 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getuid, kill_process, test_kill_process};
 use std::fs;
 
+use crate::process::descendants::read_status_field;
+
 /// Sends a signal to each process that still exists and may be signalled.
 pub fn signal(processes: &[Pid], signal: Signal) {
     for &pid in processes {
@@ -46,10 +48,11 @@ pub fn name(pid: Pid) -> Option<String> {
 /// Returns whether a process has the same real user as this one.
 #[must_use]
 pub fn is_own_user(pid: Pid) -> bool {
-    match Process::new(pid.as_raw_pid()).and_then(|process| process.status()) {
-        Ok(status) => status.ruid == getuid().as_raw(),
+    let uids = read_status_field(&pid.to_string(), "Uid").unwrap_or_default();
+    match uids.split_whitespace().next() {
+        Some(real_uid) => real_uid.parse() == Ok(getuid().as_raw()),
         // `hidepid` hides a process that is not dumpable, such as `ssh-agent`, even from its own user.
-        Err(_) => !is_protected(pid),
+        None => !is_protected(pid),
     }
 }
 

@@ -17,6 +17,9 @@ const AGENTS: [&str; 8] = [
 /// The names of the process that keeps the user namespace of rootless Podman alive.
 const PODMAN_PAUSE: [&str; 2] = ["podman pause", "catatonit"];
 
+/// The network helpers of a rootless Podman container, which detach without a session of their own.
+const PODMAN_NETWORK: [&str; 2] = ["rootlessport", "slirp4netns"];
+
 /// A process of the command whose parent has exited.
 #[derive(Debug)]
 pub struct Orphan {
@@ -55,6 +58,9 @@ impl Kind {
 /// Classifies the orphans of a command that was started in `session`.
 pub fn classify(orphans: &[Orphan], session: Option<Pid>) -> Vec<(Pid, Kind)> {
     let is_daemon = |orphan: &Orphan| {
+        if orphan.has_name(&PODMAN_NETWORK) {
+            return true;
+        }
         if orphan.session == session {
             return false;
         }
@@ -72,7 +78,8 @@ pub fn classify(orphans: &[Orphan], session: Option<Pid>) -> Vec<(Pid, Kind)> {
     for orphan in orphans {
         let kind = if orphan.has_name(&["sleep"]) {
             // It may keep the input of a daemon open, as in `sleep infinity | server`.
-            let serves_daemon = daemons.iter().any(|daemon| daemon.session == orphan.session);
+            let serves_daemon = orphan.session != session
+                && daemons.iter().any(|daemon| daemon.session == orphan.session);
             if serves_daemon { Kind::Daemon } else { Kind::Sleep }
         } else if !is_daemon(orphan) {
             Kind::Work
@@ -141,6 +148,15 @@ mod tests {
         ("rootless Podman", &[("podman pause", DEAD, OWN, Agent)]),
         ("rootless Podman under runuser", &[("podman pause", DEAD, OTHER, Agent)]),
         ("rootless Podman with catatonit", &[("catatonit", DEAD, OTHER, Agent)]),
+        (
+            "a rootless container and a cancelled timer",
+            &[
+                ("conmon", FIRST, OWN, Daemon),
+                ("slirp4netns", JOB, OWN, Daemon),
+                ("rootlessport", JOB, OWN, Daemon),
+                ("sleep", JOB, OWN, Sleep),
+            ],
+        ),
         (
             "an agent, an upload and a cancelled timer",
             &[

@@ -73,7 +73,7 @@ impl Leftovers {
         }
 
         text + ". Raise --linger, have the command stop what it no longer needs, or use --linger 0 \
-                to stop everything without waiting"
+                to stop everything without waiting. To keep a server running, start it with systemd-run"
     }
 
     /// Returns the message about the leftovers that are about to be stopped, unless none is needed.
