@@ -143,7 +143,14 @@ pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, 
     let status = run.and_then(|run| run.exit_status).unwrap_or(0);
     // A unit that fails for another machine's run must say why, but cron should send only one mail.
     let explains_failure = status != 0 && !is_stderr_mailed();
-    if response.repeated {
+    if response.same_slot {
+        // The slot is inferred, so the journal records this skip too.
+        if !is_stderr_mailed() {
+            note(&format!(
+                "{message}, for the same slot of its schedule; use --force to run it again"
+            ));
+        }
+    } else if response.repeated {
         let within = format_duration(within);
         note(&format!(
             "warning: {message}. This machine requested the same run twice. If two commands share \

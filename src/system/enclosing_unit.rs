@@ -1,4 +1,4 @@
-//! Finds out what systemd does to the processes that a service leaves behind.
+//! Asks systemd about the service in which this process runs.
 
 use core::time::Duration;
 use std::process::Command;
@@ -7,6 +7,59 @@ use std::{env, fs};
 use super::query::output_within;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The service in which this process runs.
+#[derive(Debug)]
+pub(super) struct Service {
+    /// The option of `systemctl` that selects its manager.
+    manager: &'static str,
+    name: String,
+}
+
+impl Service {
+    pub(super) fn enclosing() -> Option<Self> {
+        let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+        let (manager, name) = groups.lines().find_map(find_service)?;
+        Some(Self { manager, name: name.to_owned() })
+    }
+
+    /// Returns the properties with these comma-separated names, or `None` if systemd does not answer.
+    pub(super) fn show(&self, names: &str, timeout: Duration) -> Option<Properties> {
+        self.show_unit(&self.name, names, timeout)
+    }
+
+    /// Like [`Self::show`], for another unit of the same manager. Timestamps are in UTC.
+    pub(super) fn show_unit(
+        &self,
+        unit: &str,
+        names: &str,
+        timeout: Duration,
+    ) -> Option<Properties> {
+        let mut show = Command::new("systemctl");
+        show.args([self.manager, "show", "--property", names, "--", unit]).env("TZ", "UTC");
+        output_within(&mut show, timeout).filter(|output| !output.is_empty()).map(Properties)
+    }
+}
+
+/// The output of `systemctl show`.
+#[derive(Debug)]
+pub(super) struct Properties(String);
+
+impl From<String> for Properties {
+    fn from(output: String) -> Self {
+        Self(output)
+    }
+}
+
+impl Properties {
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.all(name).next()
+    }
+
+    pub(super) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
+    }
+}
 
 /// Returns whether the processes that `main` leaves in its service or container get SIGKILL when that
 /// ends, without a SIGTERM first. This blocks for up to a second.
@@ -18,15 +71,11 @@ pub(crate) fn kills_leftovers_of(main: u32) -> bool {
         return true;
     }
 
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let Some((manager, unit)) = groups.lines().find_map(find_service) else { return false };
-
-    let mut show = Command::new("systemctl");
-    show.args([manager, "show", "--property=RemainAfterExit,KillMode,KillSignal"]);
-    match output_within(show.args(["--", unit]), TIMEOUT) {
-        Some(properties) if !properties.is_empty() => kills_without_sigterm(&properties),
+    let Some(service) = Service::enclosing() else { return false };
+    match service.show("RemainAfterExit,KillMode,KillSignal", TIMEOUT) {
+        Some(properties) => kills_without_sigterm(&properties),
         // Most services end with their main process, so a SIGTERM can only help.
-        _ => env::var("SYSTEMD_EXEC_PID") == Ok(main.to_string()),
+        None => env::var("SYSTEMD_EXEC_PID") == Ok(main.to_string()),
     }
 }
 
@@ -44,12 +93,12 @@ fn find_service(group: &str) -> Option<(&'static str, &str)> {
     unit.ends_with(".service").then_some((manager, unit))
 }
 
-fn kills_without_sigterm(properties: &str) -> bool {
-    let has = |property: &str| properties.lines().any(|line| line == property);
+fn kills_without_sigterm(properties: &Properties) -> bool {
+    let has = |name: &str, value: &str| properties.get(name) == Some(value);
 
     let sends_only_sigkill =
-        has("KillMode=mixed") || (has("KillMode=control-group") && has("KillSignal=9"));
-    has("RemainAfterExit=no") && sends_only_sigkill
+        has("KillMode", "mixed") || (has("KillMode", "control-group") && has("KillSignal", "9"));
+    has("RemainAfterExit", "no") && sends_only_sigkill
 }
 
 #[cfg(test)]
@@ -80,7 +129,7 @@ mod tests {
             ("RemainAfterExit=no KillMode=process KillSignal=9", false),
             ("RemainAfterExit=yes KillMode=mixed KillSignal=15", false),
         ] {
-            let lines = properties.replace(' ', "\n");
+            let lines = Properties(properties.replace(' ', "\n"));
             assert_eq!(kills_without_sigterm(&lines), expected, "{properties}");
         }
     }

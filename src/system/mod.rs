@@ -9,6 +9,7 @@ pub(crate) mod entry;
 pub mod json_lines;
 pub(crate) mod lock_unit;
 pub(crate) mod query;
+pub(crate) mod schedule;
 pub mod scheduling;
 pub(crate) mod shutdown;
 pub mod systemd;

@@ -76,6 +76,15 @@ pub struct LockRequest {
     /// node receives a later one that is outside its window and has the same user, name and digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command_digest: Option<String>,
+    /// With `command_digest`: run the job even if this node's client has run another command in this
+    /// window, as the same user.
+    #[serde(skip_serializing_if = "is_false")]
+    pub distinct_commands: bool,
+    /// With `once_within_seconds`: the slot for which a scheduler has started the caller, in seconds
+    /// since the Unix epoch. A successful run of the same slot then covers the invocation, however
+    /// late that is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slot_unix: Option<f64>,
     /// With `token` or `ended`: how this attempt's job ended, one of `finished`, `interrupted` and
     /// `not_started`. Reporting an outcome never acquires a lock. `done` alone means `finished`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -161,6 +170,9 @@ pub struct LockResponse {
     /// too wide.
     #[serde(skip_serializing_if = "is_false")]
     pub repeated: bool,
+    /// With `done`: the run is outside the window, but had the same `slot_unix`.
+    #[serde(skip_serializing_if = "is_false")]
+    pub same_slot: bool,
     /// The node has understood the `service` of the request.
     #[serde(skip_serializing_if = "is_false")]
     pub is_service: bool,

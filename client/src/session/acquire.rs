@@ -350,6 +350,8 @@ impl Session {
             request.force = job.force;
             request.no_retry = job.no_retry;
             request.command_digest = job.command_digest.map(|digest| format!("{digest:016x}"));
+            request.distinct_commands = job.distinct_commands;
+            request.slot_unix = job.slot.map(|slot| slot.as_secs_f64());
         }
         request
     }

@@ -71,7 +71,7 @@ pub struct Config {
 }
 
 /// An invocation of a job that should run once across the cluster.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Job {
     /// Invocations within this window count as the same run.
     pub within: Duration,
@@ -83,6 +83,10 @@ pub struct Job {
     pub no_retry: bool,
     /// Identifies the command, so that a later invocation of it can supersede this one.
     pub command_digest: Option<u64>,
+    /// Run the job even if this machine has run another command in the window.
+    pub distinct_commands: bool,
+    /// The slot for which a scheduler has started the job, as the time since the Unix epoch.
+    pub slot: Option<Duration>,
 }
 
 impl Config {

@@ -65,13 +65,7 @@ impl FakeNode {
 
     fn job(&self) -> Session {
         let within = Duration::from_secs(30);
-        let job = Job {
-            within,
-            due: Duration::ZERO,
-            force: false,
-            no_retry: false,
-            command_digest: None,
-        };
+        let job = Job { within, ..Job::default() };
         Session::new(Config { job: Some(job), ..self.config() }).unwrap()
     }
 

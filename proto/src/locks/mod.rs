@@ -22,6 +22,7 @@
 //! | `placement` | the order of waiters, and when a holder yields to one |
 //! | `tenures` | how the programs of recent holders have fared |
 //! | `requests` | the client's node: retransmits requests until a leader responds |
+//! | `coverage` | the client's node: which run covers a late invocation, or another command |
 //! | `interruptions` | the client's node: notices when late renewals interrupt a virtual IP |
 //!
 //! # Replication
@@ -79,6 +80,7 @@
 
 pub mod anchor;
 mod congestion;
+mod coverage;
 mod fetch;
 mod interruptions;
 mod io;
@@ -101,6 +103,7 @@ use core::time::Duration;
 
 use crate::time::{millis_u32 as millis, millis_u64};
 
+pub use coverage::{Coverage, JobCall, NextStep, Query};
 pub use interruptions::MIN_USABLE_GRANT;
 pub use io::{
     CandidateStatus, CommitStall, LeaderContext, LockEvent, LockStatus, LockTableStatus, Requester,

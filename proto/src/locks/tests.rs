@@ -2,6 +2,7 @@
 //! matching.
 
 mod anchor;
+mod coverage;
 mod services;
 
 use core::time::Duration;

@@ -20,10 +20,14 @@ use crate::exit::{Exit, Failure};
 use crate::holder::{self, FindNode, Options};
 use crate::install;
 use crate::system::clock::{Clock as _, SystemClock};
+use crate::system::schedule::find_slot;
 use crate::telemetry::log_queue::write_before_exit;
 
 /// The longest window that the job history can store.
 const MAX_WINDOW: Duration = Duration::from_millis(u32::MAX as u64);
+
+/// The window without `--within`.
+const DEFAULT_WINDOW: Duration = Duration::from_secs(30);
 
 /// How long a command that is expected to finish may leave work behind, unless `--linger` is given.
 const DEFAULT_LINGER: Duration = Duration::from_secs(15 * 60);
@@ -131,13 +135,16 @@ pub struct LockArgs {
 #[derive(Debug, Args)]
 #[command(after_long_help = ONCE_HELP)]
 pub struct OnceArgs {
-    /// Invocations within this window count as the same run
+    /// Invocations within this window count as the same run (default: 30s, or the same slot of a schedule)
     ///
-    /// It must be longer than the spread between the machines' start times, including any random
-    /// delay that anacron or a systemd timer adds, and shorter than the time between two runs.
-    /// It is capped at about 49 days.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
-    pub within: Duration,
+    /// By default, invocations that cron, anacron or a calendar timer has started for the same time
+    /// also count as one run, however late they are, and a machine that has run the job also runs any
+    /// other command under its name. With this option, only the window counts.
+    ///
+    /// It must be longer than the spread between the machines' start times, and shorter than the time
+    /// between two runs. It is capped at about 49 days.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub within: Option<Duration>,
     /// Exit with status 75 if the job has neither started here nor finished elsewhere within this
     /// time
     #[arg(long, short, visible_alias = "timeout", value_name = "DURATION", value_parser = parse_duration)]
@@ -230,6 +237,30 @@ impl LockArgs {
     }
 }
 
+impl OnceArgs {
+    /// Describes this invocation. Without `--within`, that involves asking the scheduler for its slot.
+    fn invocation(&self) -> Job {
+        let slot = if self.within.is_none() && !self.force { find_slot() } else { None };
+        let within = match (self.within, slot.and_then(|slot| slot.short_period)) {
+            (Some(within), _) => cap_window(within),
+            // The default would reach the previous slot.
+            (None, Some(period)) => period / 2,
+            (None, None) => DEFAULT_WINDOW,
+        };
+
+        Job {
+            within,
+            due: SystemClock.unix(),
+            force: self.force,
+            no_retry: self.no_retry,
+            command_digest: Some(digest(&self.job.command)),
+            // Both options promise one run, even if the arguments contain the time.
+            distinct_commands: self.within.is_none() && !self.no_retry,
+            slot: slot.map(|slot| slot.at),
+        }
+    }
+}
+
 impl JobArgs {
     /// Checks that the command exists, finds the node, and returns a plain lock's configuration.
     fn config(&self) -> Result<Config, Failure> {
@@ -295,7 +326,13 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
 /// # Errors
 /// See the exit statuses in the help.
 pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
-    let OnceArgs { within, wait, no_retry, force, job } = args;
+    let config = Config { job: Some(args.invocation()), ..args.job.config()? };
+    config.validate().map_err(Failure::usage)?;
+    holder::run(&config, &args.job.into_options(args.wait, true))
+}
+
+/// Limits `--within` to what the job history can store.
+fn cap_window(within: Duration) -> Duration {
     if within > MAX_WINDOW {
         write_before_exit(&format!(
             "warning: --within is capped at {}, instead of {}\n",
@@ -303,14 +340,7 @@ pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
             format_duration(within)
         ));
     }
-
-    let within = within.min(MAX_WINDOW);
-    let due = SystemClock.unix();
-    let command_digest = Some(digest(&job.command));
-    let run = Job { within, due, force, no_retry, command_digest };
-    let config = Config { job: Some(run), ..job.config()? };
-    config.validate().map_err(Failure::usage)?;
-    holder::run(&config, &job.into_options(wait, true))
+    within.min(MAX_WINDOW)
 }
 
 /// Identifies a command line without revealing it to the node.

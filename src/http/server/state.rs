@@ -7,9 +7,10 @@ use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Incoming};
 use hyper::http::request::Parts;
 use ringrift_client::api::ErrorCode;
+use ringrift_proto::locks::Coverage;
 use ringrift_proto::node::{Command, Reply};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -40,6 +41,7 @@ pub(in crate::http) struct Server {
     pub(in crate::http) hub: Hub,
     pub(in crate::http) logins: Logins,
     pub(in crate::http) invocations: Invocations,
+    pub(in crate::http) coverage: Mutex<Coverage>,
     pub(in crate::http) reservations: Reservations,
     pub(in crate::http) join_limiter: JoinLimiter,
     pub(in crate::http) version_fetches: FetchLimiter,
@@ -58,6 +60,7 @@ impl Server {
             hub: Hub::new(&shared, events, limits),
             logins: Logins::default(),
             invocations: Invocations::default(),
+            coverage: Mutex::default(),
             reservations: Reservations::default(),
             join_limiter: JoinLimiter::default(),
             version_fetches: FetchLimiter::default(),

@@ -38,13 +38,7 @@ fn start(is_job: bool) -> Supervision {
 }
 
 fn start_with_linger(is_job: bool, limit: Duration) -> Supervision {
-    let job = Job {
-        within: TTL,
-        due: Duration::ZERO,
-        force: false,
-        no_retry: false,
-        command_digest: None,
-    };
+    let job = Job { within: TTL, ..Job::default() };
     let config = Config {
         node: String::new(),
         admin_token: None,

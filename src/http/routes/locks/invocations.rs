@@ -8,9 +8,9 @@
 //! invocation, so the waiting clients rebuild this state after a restart of the node.
 
 use core::time::Duration;
-use ringrift_proto::locks::MAX_WAITERS;
+use ringrift_proto::locks::{JobCall, MAX_WAITERS};
 use ringrift_proto::time::Instant;
-use ringrift_wire::{LockName, UserName};
+use ringrift_wire::{JobKey, LockName, UserName};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
@@ -35,6 +35,19 @@ pub(in crate::http) struct Invocation {
     pub(in crate::http) due: Duration,
     pub(in crate::http) window: Duration,
     pub(in crate::http) force: bool,
+}
+
+/// Returns the series and the invocation of `call`, if it takes part in superseding.
+pub(super) fn series_of(call: &JobCall) -> Option<(SeriesKey, Invocation)> {
+    let JobKey { lock, user } = call.job;
+    let key = SeriesKey { lock, user, command_digest: call.command_digest? };
+    let invocation = Invocation {
+        invoked_at: call.invoked_at,
+        due: Duration::from_millis(call.invocation.due_ms),
+        window: Duration::from_millis(call.invocation.within_ms.into()),
+        force: call.invocation.force,
+    };
+    Some((key, invocation))
 }
 
 impl Invocation {

@@ -2,6 +2,7 @@
 //!
 //! Each request is independent of the others, so the node can restart while its clients hold locks.
 
+mod acquire;
 mod admin;
 mod holder;
 pub(in crate::http) mod invocations;
@@ -29,17 +30,13 @@ use crate::http::known_locks::Unavailable;
 use crate::http::response::HttpResponse;
 use crate::http::server::client::Client;
 use crate::http::server::state::Server;
-use invocations::{Invocation, SeriesKey};
+use acquire::Acquisition;
 use request::{PATH_PREFIX, parse_name};
 use response::unavailable;
 pub use service::candidate;
-use submit::{Answer, LockReply};
+use submit::Answer;
 pub(super) use table::held_locks;
 use withdraw::Arrival;
-
-/// How long after the node's start an overdue invocation is held back. Its successors need this
-/// time to reconnect and supersede it.
-const RECONNECT_PERIOD: Duration = Duration::from_millis(500);
 
 /// How long a move is retried. The leader has no record of a waiter between two of its long polls,
 /// so the first attempt can miss the target.
@@ -90,9 +87,9 @@ impl Server {
 
         // Stays open until the grant is recorded, so that a concurrent withdrawal sees either.
         let open_request = shared.locks.open(lock, attempt, command.op);
-        let reply = match command.op {
+        let Acquisition { reply, is_from_slot } = match command.op {
             LockOp::Acquire { .. } => {
-                let series = request::series(&command, &request, arrival.at)?;
+                let call = request::job_call(&command, &request, arrival.at)?;
                 // Treat a closed connection as a withdrawal only if the request has a timeout. A client
                 // that sets none is allowed to half-close.
                 let can_withdraw = !wait.is_zero() && request.timeout_seconds.is_some();
@@ -105,7 +102,7 @@ impl Server {
                 let reply = tokio::select! {
                     biased;
                     () = client.closed(), if can_withdraw => Err(response::withdrawn()),
-                    reply = self.acquire_unless_superseded(command, series) => {
+                    reply = self.acquire(command, call) => {
                         reply.ok_or_else(|| response::superseded(&command, term))
                     }
                 };
@@ -118,14 +115,14 @@ impl Server {
                     }
                 }
             }
-            _ => shared.lock_command(command).await,
+            _ => shared.lock_command(command).await.into(),
         };
 
         let (term, result) = reply.map_err(unavailable)?;
         if let Some(result) = &result {
             open_request.record_result((shared.now)(), arrival.at, result);
         }
-        Ok(response::from_result(&command, term, result))
+        Ok(response::from_result(&command, term, result, is_from_slot))
     }
 
     fn new_attempt_id(&self) -> Result<u64, HttpResponse> {
@@ -150,33 +147,6 @@ impl Server {
                 let user = if is_admin { UserName::ROOT } else { UserName::ANONYMOUS };
                 Caller { user, uid: None }
             }
-        }
-    }
-
-    /// Submits an acquisition. Returns `None` if a later invocation of its series supersedes it.
-    async fn acquire_unless_superseded(
-        &self,
-        command: LockCommand,
-        series: Option<(SeriesKey, Invocation)>,
-    ) -> Option<LockReply> {
-        let shared = &self.shared;
-        let Some((key, invocation)) = series else {
-            return Some(shared.lock_command(command).await);
-        };
-
-        let submit = async {
-            let now = (shared.now)();
-            let reconnected_at = shared.status.load().started_at + RECONNECT_PERIOD;
-            if invocation.window_end() < now && now < reconnected_at {
-                sleep(now.until(reconnected_at)).await;
-            }
-            shared.lock_command(command).await
-        };
-
-        tokio::select! {
-            biased;
-            () = self.invocations.register(key, invocation).superseded() => None,
-            reply = submit => Some(reply),
         }
     }
 

@@ -2,12 +2,13 @@
 
 use core::time::Duration;
 use ringrift_client::api::LockRequest;
-use ringrift_proto::locks::{DEFAULT_GRACE, LockCommand, MAX_ATTEMPT, MAX_TTL, MAX_WAIT, MIN_TTL};
+use ringrift_proto::locks::{
+    DEFAULT_GRACE, JobCall, LockCommand, MAX_ATTEMPT, MAX_TTL, MAX_WAIT, MIN_TTL,
+};
 use ringrift_proto::time::{Instant, millis_u32, millis_u64};
-use ringrift_wire::{Caller, Invocation, LockName, LockOp, Outcome, Report, Ttl, UserName};
+use ringrift_wire::{Caller, Invocation, JobKey, LockName, LockOp, Outcome, Report, Ttl, UserName};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::invocations::{self, SeriesKey};
 use crate::http::response::HttpResponse;
 
 /// The URL prefix of the lock routes.
@@ -20,7 +21,7 @@ pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_millis(900);
 const MAX_WAIT_WITHOUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A shorter timeout could expire before the node has sent the request.
-const MIN_TIMEOUT: Duration = Duration::from_millis(50);
+pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(50);
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Parses the lock name from a request path.
@@ -70,36 +71,45 @@ pub(super) fn command(
     })
 }
 
-/// Returns the series and the invocation of an acquisition that arrived at `now`, if it takes part
-/// in superseding.
+/// Returns the call of a job that `command` makes, if any. It arrived at `now`.
 ///
 /// # Errors
-/// Returns a 400 response if the digest is invalid.
-pub(super) fn series(
+/// Returns a 400 response that names the invalid field.
+pub(super) fn job_call(
     command: &LockCommand,
     request: &LockRequest,
     now: Instant,
-) -> Result<Option<(SeriesKey, invocations::Invocation)>, HttpResponse> {
-    let Some(digest) = &request.command_digest else { return Ok(None) };
-    let LockOp::Acquire { job: Some(job), waited_ms, .. } = command.op else {
-        return Err(HttpResponse::bad_request("`command_digest` requires `once_within_seconds`"));
+) -> Result<Option<JobCall>, HttpResponse> {
+    if request.distinct_commands && request.command_digest.is_none() {
+        return Err(HttpResponse::bad_request("`distinct_commands` requires `command_digest`"));
+    }
+    let LockOp::Acquire { job: Some(invocation), waited_ms, .. } = command.op else {
+        if request.command_digest.is_some() || request.slot_unix.is_some() {
+            let message = "`command_digest` and `slot_unix` require `once_within_seconds`";
+            return Err(HttpResponse::bad_request(message));
+        }
+        return Ok(None);
     };
-    let command_digest = u64::from_str_radix(digest, 16).map_err(|_| {
+
+    let digest = request.command_digest.as_ref().map(|digest| u64::from_str_radix(digest, 16));
+    let command_digest = digest.transpose().map_err(|_| {
         HttpResponse::bad_request("`command_digest` must be 1 to 16 hexadecimal digits")
     })?;
+    let slot = parse_seconds("slot_unix", request.slot_unix).map_err(HttpResponse::bad_request)?;
 
     // Prefer the UID, which does not depend on a lookup.
     let user = match command.caller {
         Some(Caller { uid: Some(uid), .. }) => UserName::from_uid(uid),
-        _ => job.user,
+        _ => invocation.user,
     };
-    let invocation = invocations::Invocation {
+    Ok(Some(JobCall {
+        job: JobKey { lock: command.lock, user },
+        invocation,
         invoked_at: now - Duration::from_millis(waited_ms),
-        due: Duration::from_millis(job.due_ms),
-        window: Duration::from_millis(job.within_ms.into()),
-        force: job.force,
-    };
-    Ok(Some((SeriesKey { lock: command.lock, user, command_digest }, invocation)))
+        slot_ms: slot.map(millis_u64),
+        command_digest,
+        distinct_commands: request.distinct_commands,
+    }))
 }
 
 /// Returns how long a command may wait at the leader.
@@ -239,7 +249,7 @@ mod tests {
         let request: LockRequest = operator::parse(body.as_bytes())?;
         let now = UNIX_EPOCH + Duration::from_secs(1_000);
         let command = command(LockName::ANY, request.attempt.unwrap_or(1), &request, None, now)?;
-        series(&command, &request, Instant::ZERO).map(|_| command)
+        job_call(&command, &request, Instant::ZERO).map(|_| command)
     }
 
     #[test]
@@ -295,6 +305,9 @@ mod tests {
             (r#"{"force":true}"#, "`force`"),
             (r#"{"command_digest":"1"}"#, "`command_digest`"),
             (r#"{"once_within_seconds":1,"command_digest":"g"}"#, "`command_digest`"),
+            (r#"{"slot_unix":1}"#, "`slot_unix`"),
+            (r#"{"once_within_seconds":1,"slot_unix":-1}"#, "`slot_unix`"),
+            (r#"{"once_within_seconds":1,"distinct_commands":true}"#, "`distinct_commands`"),
             (r#"{"move_to":"a b"}"#, "`move_to`"),
         ] {
             let response = parse(body).unwrap_err();

@@ -17,12 +17,14 @@ pub(super) fn from_result(
     command: &LockCommand,
     term: u64,
     result: Option<LockResult>,
+    is_from_slot: bool,
 ) -> HttpResponse {
     let LockCommand { lock, attempt, .. } = *command;
     let mut body = LockResponse {
         lock: lock.to_string(),
         attempt,
         term,
+        same_slot: is_from_slot,
         is_service: command.candidate.is_some(),
         ..LockResponse::default()
     };
