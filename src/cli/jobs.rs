@@ -128,7 +128,10 @@ fn overview(out: &mut String, jobs: &[JobInfo], now: f64, painter: Painter) -> f
     let mut rows = Vec::new();
     for job in jobs {
         let Some(run) = job.runs.first() else { continue };
-        let [started, node, user, duration, result] = cells(run);
+        let [started, node, user, duration, mut result] = cells(run);
+        if job.overdue {
+            result = Cell::styled(Style::Bad, format!("{}, overdue", result.text));
+        }
         let succeeded = Cell::plain(last_success(job, now));
         rows.push([Cell::plain(&job.job), started, node, user, duration, result, succeeded]);
     }
@@ -149,6 +152,9 @@ fn history(out: &mut String, jobs: &[JobInfo], now: f64, painter: Painter) -> fm
     writeln!(out)?;
     for job in jobs {
         writeln!(out, "Last success as {}: {}", job.user, last_success(job, now))?;
+        if job.overdue {
+            writeln!(out, "Overdue as {}: see `ringrift-p2p status`", job.user)?;
+        }
     }
     Ok(())
 }
@@ -211,7 +217,7 @@ mod tests {
                     "duration_seconds": duration, "outcome": outcome, "exit_status": status })
             };
         let jobs = json!([
-            { "job": "backup", "user": "ann", "runs": [run(2, "ann", 7_300.0, None, "lost", None)] },
+            { "job": "backup", "user": "ann", "overdue": true, "runs": [run(2, "ann", 7_300.0, None, "lost", None)] },
             { "job": "backup", "user": "root", "last_success_unix": NOW - 93_000.0, "runs": [
                 run(3, "root", 7_200.0, Some(4.0), "finished", Some(2)),
                 run(1, "root", 93_600.0, Some(600.0), "finished", Some(0)),
@@ -226,7 +232,7 @@ mod tests {
         overview(&mut out, &jobs(), NOW, Painter::default()).unwrap();
         let expected = "\
 JOB     STARTED (UTC)        NODE  USER  DURATION  RESULT           LAST SUCCESS
-backup  2026-01-02 02:58:20  b     ann   -         lost             never
+backup  2026-01-02 02:58:20  b     ann   -         lost, overdue    never
 backup  2026-01-02 03:00:00  b     root  4.0 s     failed (exit 2)  1 d 1 h ago
 ";
         assert_eq!(out, expected);

@@ -74,6 +74,7 @@ kinds! {
          or its lock table is behind",
     NoSuccessor = "no_successor" Warning: "every other voter that could replace the leader is drained",
     JobFailed = "job_failed" Warning: "the latest run of a job failed, was interrupted or was lost",
+    JobOverdue = "job_overdue" Warning: "a job has stopped running regularly, or has been running for unusually long",
     JobHistoryFull = "job_history_full" Warning: "the job history is at least 90% full, in total or for one user",
     SummaryMissing = "summary_missing" Warning:
         "this node cannot fetch the state of locks and jobs from the leader",

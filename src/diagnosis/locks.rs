@@ -3,7 +3,7 @@
 use core::time::Duration;
 use ringrift_client::api::JobOutcome;
 use ringrift_client::api::summary::{
-    CommitStall, FailedJob, HeldLock, HistoryUsage, Quarantine, TableSummary,
+    CommitStall, FailedJob, HeldLock, HistoryUsage, OverdueJob, Quarantine, TableSummary,
 };
 use ringrift_proto::locks::STALE_AFTER;
 use ringrift_proto::node::status::VoterStatus;
@@ -13,6 +13,7 @@ use ringrift_wire::{NodeId, UserName};
 use super::advice::{admin_command, join, on};
 use super::{Kind, Problems};
 use crate::state::summary::{FIRST_SUMMARY_TIMEOUT, duration};
+use crate::system::timestamp;
 
 /// The maximum number of locks that one problem names.
 const MAX_NAMED_LOCKS: usize = 5;
@@ -36,6 +37,7 @@ impl Problems<'_> {
         self.check_holders(table, age);
         self.check_services(&table.services, age);
         self.check_jobs(table);
+        self.check_overdue_jobs(table);
         if let Some(usage) = &table.full_history {
             self.report_full_history(usage);
         }
@@ -249,8 +251,7 @@ impl Problems<'_> {
     fn check_jobs(&mut self, table: &TableSummary) {
         let Some((latest, others)) = table.failed_jobs.split_first() else { return };
         let FailedJob { job, user, node, outcome, exit_status } = latest;
-        let is_root = user == UserName::ROOT.as_str();
-        let owner = if is_root { String::new() } else { format!(" of user {user}") };
+        let owner = owner_clause(user);
 
         let result = match (JobOutcome::from_name(outcome), exit_status) {
             (Some(JobOutcome::Finished), Some(status)) => {
@@ -278,6 +279,32 @@ impl Problems<'_> {
         self.add(Kind::JobFailed, text, fix);
     }
 
+    fn check_overdue_jobs(&mut self, table: &TableSummary) {
+        let Some((first, others)) = table.overdue_jobs.split_first() else { return };
+        let OverdueJob { job, user, running_on, .. } = first;
+
+        let mut text = describe_overdue(first);
+        if !others.is_empty() {
+            let names: Vec<&str> = others.iter().map(|overdue| overdue.job.as_str()).collect();
+            let count = table.overdue_job_count.saturating_sub(1);
+            text += &format!(". Also overdue: {}", join(&names, count));
+        }
+
+        let remedy = match running_on {
+            Some(node) => {
+                format!("Later runs wait for it. If it hangs, kill its command on {node}")
+            }
+            None => "Check its scheduler on each machine, and that no lock of this name is held"
+                .to_owned(),
+        };
+        let forget = admin_command(self.context, &format!("jobs forget {job} --user {user}"));
+        let fix = format!(
+            "{remedy}. For its runs: `ringrift-p2p jobs {job}`. If the job is retired, or its \
+             schedule has changed: {forget}"
+        );
+        self.add(Kind::JobOverdue, text, fix);
+    }
+
     /// Formats a command that `user` is to run.
     fn command_as(&self, user: &str, command: &str) -> String {
         if user == UserName::ROOT.as_str() {
@@ -300,6 +327,28 @@ impl Problems<'_> {
              remove the retired ones: {forget}"
         );
         self.add(Kind::JobHistoryFull, text, fix);
+    }
+}
+
+fn owner_clause(user: &str) -> String {
+    if user == UserName::ROOT.as_str() { String::new() } else { format!(" of user {user}") }
+}
+
+fn describe_overdue(overdue: &OverdueJob) -> String {
+    let OverdueJob { job, user, running_on, started_unix, usual_seconds } = overdue;
+    let subject = format!("The job {job}{}", owner_clause(user));
+    let started = timestamp::from_unix(Duration::from_secs(*started_unix));
+    let usual = usual_seconds.map(|seconds| format_duration(Duration::from_secs(seconds)));
+
+    match (running_on, usual) {
+        (Some(node), Some(usual)) => format!(
+            "{subject} has been running on {node} since {started}, but usually takes at most {usual}"
+        ),
+        (Some(node), None) => format!("{subject} has been running on {node} since {started}"),
+        (None, Some(usual)) => {
+            format!("{subject} last ran at {started}, but usually runs at least every {usual}")
+        }
+        (None, None) => format!("{subject} last ran at {started}"),
     }
 }
 

@@ -16,8 +16,9 @@ use ringrift_client::api::summary::{LocalFaults, StallReport, Summary, WorkSetup
 use ringrift_proto::node::status::{Status, VoteProblem};
 use ringrift_proto::stalls::Stall;
 use ringrift_proto::time::{Instant, millis_u32};
-use ringrift_wire::NodeId;
+use ringrift_wire::{JobKey, NodeId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -249,6 +250,8 @@ pub struct SummaryFeed {
     pub restarted_in_term: AtomicU64,
     /// When this node last executed or learned of a `work stop`.
     pub(crate) work_stopped_at: ArcSwapOption<Instant>,
+    /// All the jobs that were overdue when this node last compiled a summary, which lists only a few.
+    pub overdue_jobs: ArcSwap<BTreeSet<JobKey>>,
     latest: ArcSwap<LatestSummary>,
     summary_version: watch::Sender<u64>,
     faults_version: watch::Sender<u64>,

@@ -41,6 +41,8 @@ pub struct JobInfo {
     pub user: String,
     /// When the latest run that exited with status 0 ended, in seconds since the Unix epoch.
     pub last_success_unix: Option<f64>,
+    /// Whether the job has been running for unusually long, or has stopped running regularly.
+    pub overdue: bool,
     /// Up to ten runs, newest first.
     pub runs: Vec<JobRun>,
 }

@@ -26,7 +26,7 @@ use crate::state::summary::{MAX_LISTED_LOCKS, SummaryResponse};
 use crate::telemetry::metrics::jobs::failed_run;
 
 const MAX_LISTED_WAITERS: usize = 5;
-const MAX_LISTED_JOBS: usize = 5;
+pub(super) const MAX_LISTED_JOBS: usize = 5;
 
 /// How long a commit, a voter's catch-up or fetching its faults may take. A slow disk or a restart
 /// stays below this.

@@ -9,6 +9,7 @@ mod admin_token;
 mod compile;
 mod leader_work;
 mod outage;
+mod overdue;
 mod services;
 mod stopped;
 mod subscription;
@@ -18,7 +19,7 @@ use core::cell::RefCell;
 use core::time::Duration;
 use ringrift_client::api::summary::Summary;
 use ringrift_proto::node::Status;
-use ringrift_proto::time::Instant;
+use ringrift_proto::time::{Instant, millis_u64};
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -29,8 +30,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 pub use self::compile::Compiler;
-use self::compile::LeaderSetup;
+use self::compile::{LeaderSetup, MAX_LISTED_JOBS};
 pub use self::leader_work::WorkTracker;
+use self::overdue::OverdueTracker;
 use self::subscription::Subscription;
 use crate::config::local_addrs::machine_has;
 use crate::peer::Peers;
@@ -114,6 +116,7 @@ impl Updater {
             let leader_since = leader.map(|leader| (leader, since));
             let latest = LatestSummary { leader: leader_since, ..LatestSummary::default() };
             self.info.summary.store(latest);
+            self.info.summary.overdue_jobs.store(Arc::default());
 
             tokio::select! {
                 () = self.update(leader) => {}
@@ -163,6 +166,7 @@ impl Updater {
         let mut compiler = Compiler::new(LeaderSetup { virtual_ip, has_work });
         let (sender, mut fetches) = mpsc::unbounded_channel::<(NodeId, Fetched)>();
         let mut subscriptions = BTreeMap::new();
+        let mut overdue = OverdueTracker::default();
 
         loop {
             let status = self.status.load_full();
@@ -186,9 +190,25 @@ impl Updater {
             let mut summary =
                 compiler.compile(now, &status, self.info.local_report(&status), is_assigned);
             summary.work = Some(self.work.borrow_mut().lead(View::new(&status, now), &self.info));
+            self.add_overdue_jobs(&mut overdue, &status, &mut summary);
             self.publish(Ok((summary, now)));
             self.ticked.notified().await;
         }
+    }
+
+    fn add_overdue_jobs(
+        &self,
+        tracker: &mut OverdueTracker,
+        status: &Status,
+        summary: &mut Summary,
+    ) {
+        let (Some(table), Some(listed)) = (&status.lock_table, &mut summary.table) else { return };
+        let overdue = tracker.update(&table.jobs, millis_u64(SystemClock.unix()));
+
+        let first_jobs = overdue.iter().take(MAX_LISTED_JOBS);
+        listed.overdue_jobs = first_jobs.filter_map(|&key| tracker.describe(key)).collect();
+        listed.overdue_job_count = overdue.len();
+        self.info.summary.overdue_jobs.store(Arc::new(overdue));
     }
 
     /// Sends every update of a voter's faults to `updates`, until the returned task is dropped.

@@ -381,7 +381,14 @@ fn render_metrics(request: &PageRequest<'_>) -> HttpResponse {
     let table = summary::current(context).and_then(|summary| summary.table);
     let is_takeover_pending = table.is_some_and(|table| table.takeover_pending);
     let problems = diagnosis::codes(context);
-    let text = request.metrics.render(&context.view, &problems, &services, is_takeover_pending);
+    let overdue_jobs = context.info.summary.overdue_jobs.load();
+    let text = request.metrics.render(
+        &context.view,
+        &problems,
+        &services,
+        &overdue_jobs,
+        is_takeover_pending,
+    );
     HttpResponse::text(StatusCode::OK, metrics::CONTENT_TYPE, text)
 }
 

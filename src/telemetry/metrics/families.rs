@@ -9,6 +9,7 @@ use ringrift_client::api::ServiceInfo;
 use ringrift_proto::election::auto_lease::LeaseCause;
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::{Health, MemberStatus};
+use ringrift_wire::JobKey;
 use ringrift_wire::NodeId;
 use std::collections::BTreeSet;
 
@@ -76,6 +77,7 @@ pub(crate) struct Scrape<'a> {
     /// Every problem code, and whether it is active.
     pub(super) problems: &'a [(&'static str, bool)],
     pub(super) services: &'a [ServiceInfo],
+    pub(super) overdue_jobs: &'a BTreeSet<JobKey>,
     pub(super) is_takeover_pending: bool,
     pub(super) process: process::ProcStatus,
 }
@@ -319,6 +321,8 @@ families! {
         |s| jobs::samples(s.view, |job| Some(jobs::has_failed(job))),
         "1 if the job's last exit status is not 0, or its latest run was interrupted, lost or could \
          not start.";
+    GAUGE ringrift_p2p_job_overdue{name, user} = |s| jobs::overdue(s.view, s.overdue_jobs),
+        "1 if the job has stopped running regularly, or has been running for unusually long.";
     GAUGE ringrift_p2p_job_last_success_timestamp_seconds{name, user} =
         |s| jobs::samples(s.view, |job| Some(job.last_success_ms.unwrap_or(0) as f64 / 1e3)),
         "Time of the job's latest exit with status 0, in Unix seconds; 0 if there has been none.";

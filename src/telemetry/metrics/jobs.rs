@@ -1,7 +1,8 @@
 //! Job metrics. Only the leader exports them.
 
 use ringrift_proto::locks::Job;
-use ringrift_wire::{Outcome, Run};
+use ringrift_wire::{JobKey, Outcome, Run};
+use std::collections::BTreeSet;
 
 use super::instruments::{Sample, SampleValue};
 use crate::telemetry::view::View;
@@ -17,6 +18,16 @@ pub(super) fn samples<N: SampleValue>(
         if let Some(value) = value(job) {
             samples.push(Sample::new(&[key.lock.as_str(), key.user.as_str()], value));
         }
+    }
+    samples
+}
+
+pub(super) fn overdue(view: &View<'_>, overdue_jobs: &BTreeSet<JobKey>) -> Vec<Sample> {
+    let Some(table) = view.lock_table() else { return Vec::new() };
+    let mut samples = Vec::new();
+    for (key, _) in table.jobs.iter() {
+        let labels = [key.lock.as_str(), key.user.as_str()];
+        samples.push(Sample::new(&labels, overdue_jobs.contains(&key)));
     }
     samples
 }

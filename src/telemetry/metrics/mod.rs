@@ -22,7 +22,8 @@ use prometheus::TextEncoder;
 pub use prometheus::proto::MetricType;
 use prometheus::proto::{LabelPair, Metric, MetricFamily};
 use ringrift_client::api::ServiceInfo;
-use ringrift_wire::{DecodeError, Kind, NodeId};
+use ringrift_wire::{DecodeError, JobKey, Kind, NodeId};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tracing::warn;
 
@@ -210,6 +211,7 @@ impl Metrics {
         view: &View<'_>,
         problems: &[(&'static str, bool)],
         services: &[ServiceInfo],
+        overdue_jobs: &BTreeSet<JobKey>,
         is_takeover_pending: bool,
     ) -> String {
         let scrape = Scrape {
@@ -219,6 +221,7 @@ impl Metrics {
             totals: &self.totals,
             problems,
             services,
+            overdue_jobs,
             is_takeover_pending,
             process: process::ProcStatus::now(),
         };

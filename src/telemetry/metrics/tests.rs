@@ -18,6 +18,7 @@ fn text(metrics: &Metrics, status: &Status, now: Instant) -> String {
         &View::new(status, now),
         &[("no_leader", true)],
         &[service("web", "a", "fd00::1")],
+        &BTreeSet::new(),
         false,
     )
 }
@@ -33,7 +34,8 @@ fn service(lock: &str, holder: &str, address: &str) -> ServiceInfo {
 fn text_from_a_peer_is_not_a_label() {
     let status = fixtures::follower();
     let services = [service("bad text", "a", "10.0.0.1"), service("web", "bad text", "bad text")];
-    let text = metrics(&status).render(&View::new(&status, NOW), &[], &services, false);
+    let text =
+        metrics(&status).render(&View::new(&status, NOW), &[], &services, &BTreeSet::new(), false);
     assert!(!text.contains("bad text"), "{text}");
     assert_eq!(value(&text, "ringrift_p2p_service_healthy{lock=\"web\"}"), 0.0);
 }

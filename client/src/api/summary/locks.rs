@@ -24,6 +24,10 @@ pub struct TableSummary {
     pub failed_job_count: usize,
     /// The jobs whose latest run failed, most recent first.
     pub failed_jobs: Vec<FailedJob>,
+    /// The number of jobs that hang, or that are no longer started.
+    pub overdue_job_count: usize,
+    /// Those jobs, by name.
+    pub overdue_jobs: Vec<OverdueJob>,
     /// Set if the job history is close to one of its limits.
     pub full_history: Option<HistoryUsage>,
     /// The locks that guard services.
@@ -90,6 +94,24 @@ pub struct FailedJob {
     pub outcome: String,
     /// The command's exit status, or 128 plus the signal that killed it.
     pub exit_status: Option<u8>,
+}
+
+/// A job that hangs, or that is no longer started.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct OverdueJob {
+    /// The name of the job.
+    pub job: String,
+    /// The user who ran it.
+    pub user: String,
+    /// The node of its latest run, if that has not ended.
+    pub running_on: Option<String>,
+    /// When its latest run started, in seconds since the Unix epoch.
+    pub started_unix: u64,
+    /// With `running_on`, the longest that a successful run has taken, if there was one. Otherwise,
+    /// the longest gap between two runs.
+    pub usual_seconds: Option<u64>,
 }
 
 /// How close the job history is to a limit.

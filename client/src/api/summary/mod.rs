@@ -10,7 +10,9 @@ mod work;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub use locks::{CommitStall, FailedJob, HeldLock, HistoryUsage, Quarantine, TableSummary};
+pub use locks::{
+    CommitStall, FailedJob, HeldLock, HistoryUsage, OverdueJob, Quarantine, TableSummary,
+};
 pub use services::{
     Affected, FailingClaim, LapsingService, MissingClaim, Outage, ServicesSummary, SharedAddress,
     StoppedService, StuckHolder, Survivors, TiedPreference, UnreachableAddress, Unserved,

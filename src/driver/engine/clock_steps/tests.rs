@@ -150,7 +150,8 @@ impl Cluster {
         let count = |host: &Host| {
             let status = host.engine.handles.status.load_full();
             let view = View::new(&status, host.clock.now());
-            let text = host.engine.handles.metrics.render(&view, &[], &[], false);
+            let text =
+                host.engine.handles.metrics.render(&view, &[], &[], &Default::default(), false);
             let metric = |name: &str| {
                 let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
                 line.unwrap().parse().unwrap()

@@ -219,6 +219,7 @@ fn job_info(context: &RequestContext<'_>, key: JobKey, job: &Job) -> JobInfo {
         job: key.lock.to_string(),
         user: key.user.to_string(),
         last_success_unix: job.last_success_ms.map(seconds),
+        overdue: context.info.summary.overdue_jobs.load().contains(&key),
         runs: job.runs.iter().rev().map(|run| run_info(context, key.lock, run)).collect(),
     }
 }
