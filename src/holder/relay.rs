@@ -1,5 +1,6 @@
 //! Runs a command under a [watchdog](crate::holder::watchdog), and relays signals to it.
 
+use core::future::ready;
 use core::time::Duration;
 use nix::sys::signal::{SigSet, Signal};
 use ringrift_client::session::{CandidateReport, Outcome, RELEASE_TIMEOUT, Report, Session};
@@ -16,14 +17,17 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::addresses::{self, ips_of};
 use super::candidate::Event;
 use super::driver::Driver;
+use super::outcome::note;
 use super::watchdog::signals::{ReceivedSignal, SignalQueue};
 use super::watchdog::{self, Assignment, Ending, FromWatchdog, Sender, ToWatchdog, tree};
 use crate::config::KillMode;
 use crate::config::token;
 use crate::exit::{Exit, Failure};
 use crate::process::SELF_EXE;
+use crate::process::container::{Container, LOCK_TIMEOUT};
 use crate::process::descendants::{self, REAPER, exit_code};
 use crate::process::signals::read_proc_sigset;
+use crate::system::entropy;
 use crate::system::json_lines::{LineReader, to_line};
 use crate::system::lock_unit::{STATUS_VARIABLE, missing_home};
 
@@ -89,7 +93,7 @@ pub(super) async fn run(
 
     let ending = relay.serve(driver, signals).await;
     driver.stop_checks();
-    let Relay { mut watchdog, observer, inherited, received, .. } = relay;
+    let Relay { mut watchdog, observer, inherited, received, container, .. } = relay;
     drop(observer);
     let status = watchdog.wait()?;
     if status.success()
@@ -105,6 +109,12 @@ pub(super) async fn run(
             "the watchdog died ({status}); cannot kill {}, which still runs while the lock expires",
             tree::describe(&survivors)
         )));
+    }
+
+    if let Some(container) = container
+        && let Err(warning) = container.stop(ready(()), LOCK_TIMEOUT).await
+    {
+        note(&format!("warning: {warning}"));
     }
 
     let interrupted = Report { outcome: Outcome::Interrupted, exit_status: Some(code) };
@@ -196,6 +206,7 @@ struct Relay {
     stream: UnixStream,
     observer: SignalObserver,
     inherited: Vec<Pid>,
+    container: Option<Container>,
     is_job: bool,
     /// The latest report that the watchdog has been given.
     report: CandidateReport,
@@ -209,7 +220,7 @@ struct Relay {
 impl Relay {
     fn start(
         session: &mut Session,
-        Launch { command, spare, fails_fast, kill_mode, linger, has_check }: Launch,
+        Launch { mut command, spare, fails_fast, kill_mode, linger, has_check }: Launch,
         report: CandidateReport,
         signals: &SignalQueue,
     ) -> io::Result<Self> {
@@ -219,11 +230,13 @@ impl Relay {
         };
         let SpareWatchdog { watchdog, stream: mut ours, observer, stdin, inherited } = spare;
 
+        let container = Container::label(&mut command, &format!("{:016x}", entropy::random_u64()?));
         let is_job = session.config().job.is_some();
         let is_installed = reports_status() && !is_job;
         let assignment = Assignment {
             session: session.hand_over(),
             command,
+            container: container.clone(),
             stdin,
             blocked: signals.blocked().to_vec(),
             parent: std::process::id(),
@@ -247,6 +260,7 @@ impl Relay {
             stream,
             observer,
             inherited,
+            container,
             is_job,
             report,
             pending: Vec::new(),

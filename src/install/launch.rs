@@ -10,6 +10,7 @@ use super::environment::Environment;
 use super::sandbox::Sandbox;
 use super::setup::service::property;
 use crate::config::Config;
+use crate::process::container::command_line::{AttachedRun, is_docker};
 
 /// The `PATH` that systemd gives a service.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -105,15 +106,18 @@ pub(super) fn check_program(
     sandbox.why_not_runnable(&program).map_or(ProgramCheck::Passed, ProgramCheck::Failed)
 }
 
-/// Returns a warning if `program`, the command of `exec`, is `docker`, and there is no `on_lose`.
-pub(super) fn container_warning(program: &str, config: &Config) -> Option<String> {
-    if !Path::new(program).ends_with("docker") || config.hooks.on_lose.is_some() {
+/// Returns a warning if `command`, the command of `exec`, starts a container that the node cannot stop.
+pub(super) fn container_warning(command: &[impl AsRef<OsStr>], config: &Config) -> Option<String> {
+    if let Some(run) = AttachedRun::parse(command) {
+        return Some(run.restart_conflict()?.explanation.to_owned());
+    }
+    if !is_docker(command.first()?) || config.hooks.on_lose.is_some() {
         return None;
     }
     Some(
         "killing `docker` does not stop its container, which can then overlap with the next \
-         leader's: stop the container in `hooks.on_lose`. See \"A coordinator in a container\" in \
-         docs/recipes.md"
+         leader's: use an attached `docker run`, as in \"A coordinator in a container\" in \
+         docs/recipes.md, or stop the container in `hooks.on_lose`"
             .to_owned(),
     )
 }
@@ -124,16 +128,19 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn only_docker_without_on_lose_draws_a_warning() {
-        for (program, hooks, is_expected) in [
-            ("docker", "", true),
-            ("/usr/bin/docker", "on_gain: [/bin/true]", true),
-            ("/usr/bin/docker", "on_lose: [/bin/true]", false),
+    fn only_a_container_that_nothing_stops_draws_a_warning() {
+        for (command, hooks, is_expected) in [
+            ("docker run app", "", false),
+            ("docker run --restart on-failure app", "on_lose: [/bin/true]", true),
+            ("docker compose up", "", true),
+            ("/usr/bin/docker run -d app", "on_gain: [/bin/true]", true),
+            ("/usr/bin/docker compose up", "on_lose: [/bin/true]", false),
             ("/opt/docker/start-docker", "", false),
         ] {
             let config =
                 crate::config::parse(&format!("voters: [a]\nhooks: {{{hooks}}}")).unwrap().config;
-            assert_eq!(container_warning(program, &config).is_some(), is_expected, "{program}");
+            let words: Vec<&str> = command.split(' ').collect();
+            assert_eq!(container_warning(&words, &config).is_some(), is_expected, "{command}");
         }
     }
 

@@ -91,7 +91,8 @@ impl InstalledUnit {
 
     /// Returns a warning if the service's command starts a container that nothing stops.
     pub fn container_warning(&self, config: &Config) -> Option<String> {
-        launch::container_warning(self.command.as_ref()?.split(' ').next()?, config)
+        let words: Vec<&str> = self.command.as_ref()?.split(' ').collect();
+        launch::container_warning(&words, config)
     }
 
     /// Returns the environment in which the service runs the node.

@@ -30,6 +30,9 @@ use tokio::signal::unix::SignalKind;
 /// cannot match both.
 pub const REAPER: &str = "leader-work";
 
+/// The name of a reaper whose program is gone, and that only waits for Docker to stop its container.
+pub(super) const CONTAINER_REAPER: &str = "leader-cleanup";
+
 /// How often to check whether processes have exited.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -134,8 +137,13 @@ pub fn spawn_reaper(command: &mut Command) -> io::Result<Child> {
     Ok(child)
 }
 
+fn has_name(pid: Pid, names: &[&str]) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/comm"))
+        .is_ok_and(|name| names.contains(&name.trim_end()))
+}
+
 fn has_reaper_name(pid: Pid) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim_end() == REAPER)
+    has_name(pid, &[REAPER, CONTAINER_REAPER])
 }
 
 /// Returns whether a process from [`UNNAMED_REAPERS`] is still a reaper without a name. Its ID may
@@ -202,15 +210,33 @@ fn session_of(process: ProcResult<Process>) -> Option<i32> {
 /// Kills all children except reapers, and waits for every child to exit. Returns whether they did
 /// so within `timeout`.
 pub async fn kill_all(timeout: Duration) -> bool {
+    kill_while(timeout, || reap(|_, _| {})).await
+}
+
+/// Like [`kill_all`], but does not wait for Docker to stop a container.
+pub async fn kill_programs(timeout: Duration) -> bool {
+    kill_while(timeout, has_programs).await
+}
+
+/// Reaps the children that have exited. Returns whether any remain that are not waiting for Docker.
+pub fn has_programs() -> bool {
+    if !reap(|_, _| {}) {
+        return false;
+    }
+    let children = children();
+    children.is_empty() || children.into_iter().any(|child| !has_name(child, &[CONTAINER_REAPER]))
+}
+
+async fn kill_while(timeout: Duration, is_running: impl Fn() -> bool) -> bool {
     let polls = timeout.as_millis() / POLL_INTERVAL.as_millis();
     for _ in 0..polls {
-        if !reap(|_, _| {}) {
+        if !is_running() {
             return true;
         }
         kill_orphans();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    !reap(|_, _| {})
+    !is_running()
 }
 
 /// Takes a shared lock on the data directory, which signals that leader work is running for as long

@@ -16,7 +16,23 @@ const NODE_DIRECTORIES: [(&str, &str); 2] =
 /// systemd has entered that directory only once, and it may have been mounted or replaced since.
 /// This changes the directory of the whole process, so only a reaper may call it.
 pub(super) fn enter(command: &mut Command) {
-    if env::var_os(VARIABLE).is_none_or(|value| value != "1") {
+    if !is_enabled() {
+        return;
+    }
+    adjust_environment(command);
+
+    // Any other directory comes from a `WorkingDirectory=` of the administrator's.
+    let Some(home) = env::var_os("HOME") else { return };
+    if env::current_dir().is_ok_and(|current| current != Path::new("/") && current != home) {
+        return;
+    }
+    // An account without a home directory runs its programs in `/`.
+    let _missing = env::set_current_dir(home);
+}
+
+/// Does the part of [`enter`] that affects only `command`.
+pub(super) fn adjust_environment(command: &mut Command) {
+    if !is_enabled() {
         return;
     }
 
@@ -26,12 +42,8 @@ pub(super) fn enter(command: &mut Command) {
             command.env_remove(name);
         }
     }
+}
 
-    // Any other directory comes from a `WorkingDirectory=` of the administrator's.
-    let Some(home) = env::var_os("HOME") else { return };
-    if env::current_dir().is_ok_and(|current| current != Path::new("/") && current != home) {
-        return;
-    }
-    // An account without a home directory runs its programs in `/`.
-    let _missing = env::set_current_dir(home);
+fn is_enabled() -> bool {
+    env::var_os(VARIABLE).is_some_and(|value| value == "1")
 }

@@ -7,12 +7,14 @@
 //! |---|---|
 //! | `reaper.rs` | the parent process of each program, which kills it in time even if its owner cannot |
 //! | `descendants.rs` | finds and kills a program's descendants |
+//! | `container/` | stops the container of a `docker run` whose client is gone |
 //! | `home.rs` | starts a program in the home directory of the node's user |
 //! | `signals.rs` | lets a node and its reapers survive the signals that are meant for a program |
 //! | `timed_command/` | runs a short command with a time limit |
 //! | `health_check.rs` | runs the health check of a node or of a service |
 //! | `virtual_ip/` | the virtual IP of the leader or of a lock |
 
+pub mod container;
 pub mod descendants;
 pub mod health_check;
 mod home;

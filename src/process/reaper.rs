@@ -11,7 +11,7 @@
 //!
 //! 1. At the kill time, or when the socket closes, the reaper kills all its descendants.
 //! 2. It exits only when none is left, and holds the lock of [`descendants::lock_store`] until
-//!    then.
+//!    then. If the leader's command has a [container](super::container), it stops that first.
 //! 3. The program does not inherit the node's raised priority or its protection from the OOM
 //!    killer.
 //! 4. `pkill` with one of the node's names does not match the reaper: its name and arguments
@@ -25,6 +25,7 @@ use rustix::process::{
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::ffi::{CString, OsString};
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -35,11 +36,14 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::descendants::{self, REAPER, exit_code};
+use super::container::command_line::AttachedRun;
+use super::container::{Container, WORK_TIMEOUT, killed_client_warning};
+use super::descendants::{self, CONTAINER_REAPER, REAPER, exit_code};
 use super::{home, signals};
 use crate::config::KillMode;
 use crate::system::clock::{Clock as _, SystemClock, Timer, sleep_duration};
 use crate::system::json_lines::{LineReader, to_line};
+use crate::telemetry::log_queue::write_before_exit;
 
 /// How often to check on killed children. SIGCHLD usually arrives sooner.
 const KILL_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -58,11 +62,34 @@ pub struct Job {
 }
 
 impl Job {
+    /// The name of the leader's command.
+    pub(crate) const COMMAND: &str = "exec";
+
     /// Returns the name of the hook, or `exec`.
     #[must_use]
     pub fn name(&self) -> &str {
-        let variable = self.environment.iter().find(|(key, _)| key == "RINGRIFT_HOOK");
-        variable.map_or("hook", |(_, name)| name.as_str())
+        self.variable("RINGRIFT_HOOK").unwrap_or("hook")
+    }
+
+    /// Returns whether this is the leader's command, and starts a container that the reaper stops.
+    pub(crate) fn has_container(&self) -> bool {
+        self.name() == Self::COMMAND && AttachedRun::parse(&self.command).is_some()
+    }
+
+    /// Returns the command line to execute, and its container.
+    fn labelled_command(&self) -> (Vec<OsString>, Option<Container>) {
+        let mut command = self.command.iter().map(OsString::from).collect();
+        let container = match (self.variable("RINGRIFT_NODE_ID"), &self.store) {
+            (Some(node), Some(store)) if self.has_container() => {
+                Container::label_work(&mut command, node, store)
+            }
+            _ => None,
+        };
+        (command, container)
+    }
+
+    fn variable(&self, name: &str) -> Option<&str> {
+        self.environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 }
 
@@ -131,7 +158,7 @@ pub fn run() -> io::Result<()> {
     // a password should fail immediately rather than hang.
     rustix::process::setsid()?;
     descendants::become_subreaper()?;
-    rustix::thread::set_name(&std::ffi::CString::new(REAPER)?)?;
+    rustix::thread::set_name(&CString::new(REAPER)?)?;
     // Fail early if the kernel cannot list children.
     fs::read("/proc/thread-self/children")?;
 
@@ -158,6 +185,8 @@ pub fn run() -> io::Result<()> {
             terminated: None,
             is_program_terminated: false,
             is_killing: false,
+            container: None,
+            warning: None,
         };
         let timer = Timer::new()?;
 
@@ -165,6 +194,14 @@ pub fn run() -> io::Result<()> {
         let _lock = job.store.as_deref().map(descendants::lock_store).transpose()?;
         reaper.start_program(&job);
         reaper.watch(sigchld, &timer).await;
+        reaper.stop_container(&timer).await;
+
+        // A health check's output is its verdict.
+        if job.store.is_some()
+            && let Some(warning) = reaper.warning
+        {
+            write_before_exit(&format!("warning: {warning}\n"));
+        }
         Ok(())
     })
 }
@@ -183,6 +220,10 @@ struct Reaper {
     is_program_terminated: bool,
     /// Whether the kill time has passed or the node is gone.
     is_killing: bool,
+    /// The container that the program has been asked to start.
+    container: Option<Container>,
+    /// Why a container may have outlived the program.
+    warning: Option<String>,
 }
 
 impl Reaper {
@@ -221,7 +262,8 @@ impl Reaper {
     }
 
     fn start_program(&mut self, job: &Job) {
-        let Some((program, arguments)) = job.command.split_first() else { return };
+        let (argv, container) = job.labelled_command();
+        let Some((program, arguments)) = argv.split_first() else { return };
         let mut command = Command::new(program);
         // This can block on a network file system, so it precedes the check of the kill time.
         home::enter(&mut command);
@@ -231,11 +273,14 @@ impl Reaper {
 
         command.args(arguments).envs(job.environment.iter().map(|(key, value)| (key, value)));
         match spawn_with_default_priority(command.stdin(Stdio::null()).process_group(0)) {
-            Ok(child) => self.program = Some(Pid::from_child(&child)),
+            Ok(child) => {
+                self.program = Some(Pid::from_child(&child));
+                self.container = container;
+            }
             Err(error) => {
                 // The exit statuses that shells use.
                 let code = if error.kind() == ErrorKind::NotFound { 127 } else { 126 };
-                let reason = format!("cannot run {program}: {error}");
+                let reason = format!("cannot run {}: {error}", program.display());
                 self.reply(&[&[code], reason.as_bytes()].concat());
             }
         }
@@ -265,9 +310,7 @@ impl Reaper {
             let now = SystemClock.now();
             self.is_killing |= self.kill_at <= now;
             let next = if self.is_killing {
-                for child in descendants::children() {
-                    descendants::signal(child, Signal::KILL);
-                }
+                self.kill();
                 now + KILL_POLL_INTERVAL
             } else {
                 self.terminate();
@@ -280,6 +323,43 @@ impl Reaper {
                 _ = self.stream.readable(), if !self.is_killing => {}
                 _ = timer.sleep(sleep_duration(now, Some(next))) => {}
             }
+        }
+    }
+
+    fn kill(&mut self) {
+        let children = descendants::children();
+        // Once they have been killed, the parents no longer list their children.
+        let processes = descendants::with_descendants(children.clone());
+        for child in children {
+            descendants::signal(child, Signal::KILL);
+        }
+
+        if self.warning.is_none() {
+            let known_client = if self.container.is_some() { self.program } else { None };
+            self.warning = killed_client_warning(&processes, known_client);
+        }
+    }
+
+    /// Stops the container, if it has outlived its client. It has until the kill time, as the program had.
+    async fn stop_container(&mut self, timer: &Timer) {
+        let Some(container) = self.container.take() else { return };
+        let _ = CString::new(CONTAINER_REAPER).map(|name| rustix::thread::set_name(&name));
+
+        let grace_period = async {
+            loop {
+                self.receive();
+                let now = SystemClock.now();
+                if self.is_killing || self.kill_at <= now {
+                    return;
+                }
+                tokio::select! {
+                    _ = self.stream.readable() => {}
+                    _ = timer.sleep(sleep_duration(now, Some(self.kill_at))) => {}
+                }
+            }
+        };
+        if let Err(warning) = container.stop(grace_period, WORK_TIMEOUT).await {
+            self.warning = Some(warning);
         }
     }
 

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use super::query::output_within;
+use crate::config::scalar::parse_duration;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -79,6 +80,19 @@ pub(crate) fn kills_leftovers_of(main: u32) -> bool {
     }
 }
 
+/// Returns the `TimeoutStopSec=` of this process's service, if that is being stopped and has such a
+/// limit. This blocks for up to a second.
+pub(crate) fn running_stop_timeout() -> Option<Duration> {
+    stop_timeout(&Service::enclosing()?.show("ActiveState,TimeoutStopUSec", TIMEOUT)?)
+}
+
+fn stop_timeout(properties: &Properties) -> Option<Duration> {
+    if properties.get("ActiveState")? != "deactivating" {
+        return None;
+    }
+    parse_duration(properties.get("TimeoutStopUSec")?).ok()
+}
+
 /// Returns the option of `systemctl` that selects the manager, and the service, from a line of
 /// `/proc/self/cgroup`. With cgroups version 1, only some of the lines name a unit.
 fn find_service(group: &str) -> Option<(&'static str, &str)> {
@@ -117,6 +131,18 @@ mod tests {
             ("0::/", None),
         ] {
             assert_eq!(find_service(group), expected, "{group}");
+        }
+    }
+
+    #[test]
+    fn stop_timeout_counts_only_during_a_stop() {
+        for (state, limit, expected) in [
+            ("deactivating", "1min 30s", Some(90)),
+            ("deactivating", "infinity", None),
+            ("active", "20s", None),
+        ] {
+            let properties = Properties(format!("ActiveState={state}\nTimeoutStopUSec={limit}"));
+            assert_eq!(stop_timeout(&properties), expected.map(Duration::from_secs), "{limit}");
         }
     }
 

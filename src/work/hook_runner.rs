@@ -26,6 +26,9 @@ pub(super) struct HookRunner {
     pub(super) expiring_lease: watch::Receiver<Option<Instant>>,
     /// Hooks that have exited but left processes running.
     pub(super) leftovers: Vec<RunningProgram>,
+    /// A command that has been killed, and whose container Docker is still stopping. That must not use
+    /// up the time of `on_lose`.
+    pub(super) stopping_container: Option<RunningProgram>,
 }
 
 /// The outcome of a hook.
@@ -146,7 +149,11 @@ impl HookRunner {
         let killed_at = SystemClock.now().min(*self.starter.kill_at.borrow());
         let allowed_ms = terminated_at.until(killed_at).as_millis();
         warn!(program = running.name(), allowed_ms, "leader work did not stop in time; killing it");
-        running.kill().await;
+        if running.kill_client().await {
+            self.stopping_container = Some(running);
+        } else {
+            running.kill().await;
+        }
     }
 
     /// Runs a hook until it exits, reaches `deadline`, or all work has to stop. The deadline is

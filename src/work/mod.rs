@@ -14,6 +14,7 @@
 //! | `hook_runner.rs` | runs one hook at a time |
 //! | `deadlines.rs` | divides the time of a stop between the programs |
 //! | `running.rs` | the node's handle to a running program |
+//! | `container.rs` | stops the container of the node's previous process |
 //! | `supervisor/` | the node's parent process, which cleans up if the node dies |
 //!
 //! # Invariants
@@ -31,6 +32,7 @@
 //!    urgent one grace period before the lease expires.
 //! 7. An `on_leader_change` hook that a stop has interrupted runs again, unless leadership is ending.
 
+pub(crate) mod container;
 mod deadlines;
 mod hook;
 mod hook_runner;
@@ -356,7 +358,8 @@ impl Work {
             self.job(Hook::Gain.name(), argv, term, Some(self.me), previous, "elected")
         });
         let command = self.config.command.clone().map(|command| {
-            let job = self.job("exec", command.argv, term, Some(self.me), previous, "elected");
+            let job =
+                self.job(Job::COMMAND, command.argv, term, Some(self.me), previous, "elected");
             (job, command.restart)
         });
         let address = self.config.address;

@@ -6,7 +6,8 @@
 //!    hook, and takes priority over queued leader changes. The start of a term drops the queued
 //!    changes that it makes obsolete, and gives the running hook one more second.
 //! 2. The command starts after `on_gain` has succeeded, and has exited before `on_lose` starts. It
-//!    does not wait for `on_leader_change`.
+//!    does not wait for `on_leader_change`. Only a container that had to be killed may outlast the
+//!    start of `on_lose`.
 //! 3. Processes left behind by hooks are stopped after `on_lose`, which may want to stop them
 //!    itself.
 //! 4. Anything that is still running at the stop deadline is killed. The deadline may be brought
@@ -188,6 +189,7 @@ pub fn spawn(
             stop_deadline: end_by_receiver,
             expiring_lease,
             leftovers: Vec::new(),
+            stopping_container: None,
         },
         reports: report_sender,
         interrupted,
@@ -410,6 +412,9 @@ impl Runner {
 
         for running in core::mem::take(&mut self.hooks.leftovers) {
             self.hooks.stop(running, |deadlines, now| deadlines.kill_at(now, grace)).await;
+        }
+        if let Some(mut command) = self.hooks.stopping_container.take() {
+            command.kill().await;
         }
         if let Some(removal) = address_gone {
             removal.await;

@@ -39,6 +39,8 @@ pub struct Starter {
 pub struct RunningProgram {
     /// See [`Job::name`].
     name: String,
+    /// Whether the reaper goes on to stop a container once the program is gone.
+    has_container: bool,
     /// Sending requests SIGTERM, and dropping the sender requests SIGKILL.
     terminate: Option<mpsc::Sender<()>>,
     /// When SIGTERM was first requested.
@@ -62,6 +64,7 @@ impl Starter {
         let reaper = tokio::spawn(relay(reaper, stream, kill_at.clone(), requests, set_code));
         Ok(RunningProgram {
             name: job.name().to_owned(),
+            has_container: job.has_container(),
             terminate: Some(terminate),
             terminated_at: OnceCell::new(),
             code,
@@ -109,6 +112,17 @@ impl RunningProgram {
         if !self.has_exited() {
             let _ = (&mut self.reaper).await;
         }
+    }
+
+    /// Kills the client of a container, and waits for that to exit, but not for Docker to stop the
+    /// container. Returns `false`, and does nothing, for any other program.
+    pub async fn kill_client(&mut self) -> bool {
+        if !self.has_container {
+            return false;
+        }
+        self.terminate = None;
+        let _ = tokio::time::timeout(KILL_TIMEOUT, self.exit_code()).await;
+        true
     }
 
     /// Kills the program and its descendants, and waits for them to exit.

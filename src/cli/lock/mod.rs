@@ -19,6 +19,7 @@ use crate::config::programs::locate;
 use crate::exit::{Exit, Failure};
 use crate::holder::{self, FindNode, Options};
 use crate::install;
+use crate::process::container::command_line::{AttachedRun, RestartConflict};
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::system::schedule::find_slot;
 use crate::telemetry::log_queue::write_before_exit;
@@ -43,6 +44,7 @@ startup, as under nohup.
   - Processes that the command leaves behind are stopped before the lock is released, except the daemons of a job that has \
 finished. Those that --linger does not wait for get the grace period to finish, then SIGTERM, then SIGKILL after a second grace period. \
 If SIGTERM was received, they have at least 15s (or --grace) from then, unless the lock expires.
+  - If the command is an attached `docker run`, its container is stopped with it, and --restart always or unless-stopped is refused.
   - RINGRIFT_CLUSTER_AUTH_TOKEN is removed from the command's environment; RINGRIFT_CLUSTER_AUTH_TOKEN_FILE is passed through.
   - An empty file, or a binary for another processor, fails to start with status 126 instead of being run by /bin/sh.
   - A command that stays suspended (Ctrl-Z) until its TTL runs out is killed.
@@ -120,7 +122,7 @@ pub struct LockArgs {
     /// Run this command line as the systemd unit ringrift-lock@NAME, now and at boot
     ///
     /// Run it again to apply changed options. It refuses a command that only asks systemd or Docker
-    /// to run the program, because `lock` could not stop that.
+    /// to run the program, because that could outlive the unit.
     #[arg(long, conflicts_with_all = ["no_wait", "wait"])]
     pub install: bool,
     /// The arguments shared with `once`.
@@ -262,12 +264,20 @@ impl OnceArgs {
 }
 
 impl JobArgs {
-    /// Checks that the command exists, finds the node, and returns a plain lock's configuration.
+    /// Checks the command, finds the node, and returns a plain lock's configuration.
     fn config(&self) -> Result<Config, Failure> {
         if let Some(program) = self.command.first()
             && let Err(problem) = locate(program)
         {
             return Err(Failure::usage(format!("cannot run the command: {problem}")));
+        }
+        if let Some(run) = AttachedRun::parse(&self.command)
+            && let Some(RestartConflict { is_refused, explanation }) = run.restart_conflict()
+        {
+            if is_refused {
+                return Err(Failure::usage(format!("cannot run the command: {explanation}")));
+            }
+            write_before_exit(&format!("warning: {explanation}\n"));
         }
 
         Ok(Config {

@@ -23,6 +23,7 @@ use super::{Assignment, Ending, launch, tree};
 use crate::config::KillMode;
 use crate::holder::addresses::Addresses;
 use crate::holder::outcome::is_stderr_mailed;
+use crate::process::container::{Container, LOCK_TIMEOUT, killed_client_warning};
 use crate::process::descendants::{self, exit_code};
 use crate::process::signals::read_proc_sigset;
 use crate::state::stuck_holder;
@@ -43,6 +44,9 @@ const REPORT_AFTER: Duration = Duration::from_secs(55);
 /// The shortest and the longest time between two listings of a job's processes.
 const MIN_CENSUS_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_CENSUS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The end of a unit's `TimeoutStopSec=` that is kept for killing a container.
+const CONTAINER_RESERVE: Duration = Duration::from_secs(2);
 
 pub(super) fn now() -> Duration {
     Duration::from_nanos(SystemClock.now().as_nanos())
@@ -84,6 +88,11 @@ pub(super) struct Driver<'a> {
     /// Whether a daemon that stays in the unit of `once` would get only SIGKILL from systemd.
     unit_kills_daemons: bool,
     has_spared_daemons: bool,
+    /// See [`Assignment::container`].
+    container: Option<Container>,
+    /// Whether a SIGTERM would require asking systemd for the unit's stop timeout.
+    needs_unit_deadline: bool,
+    has_reported_client: bool,
     /// The processes that have been sent SIGTERM.
     terminated: HashSet<Pid>,
     /// How the command ended, and whether processes survive.
@@ -134,6 +143,9 @@ impl<'a> Driver<'a> {
             work: Vec::new(),
             unit_kills_daemons: false,
             has_spared_daemons: false,
+            container: assignment.container.clone(),
+            needs_unit_deadline: assignment.container.is_some(),
+            has_reported_client: false,
             terminated: HashSet::new(),
             result: None,
         })
@@ -185,9 +197,15 @@ impl<'a> Driver<'a> {
             if !has_children || (self.has_spared_daemons && self.processes().is_empty()) {
                 self.handle(Event::Gone);
             }
-            if let Some(result) = self.result {
+            if let Some(result) = self.result.take() {
+                if let Some(container) = self.container.take() {
+                    addresses.remove();
+                    inbox.report_stage(Stage::Stopping);
+                    self.stop_container(&container, timer, inbox, statuses).await;
+                }
                 return result;
             }
+            self.learn_unit_deadline(inbox).await;
 
             // A command that is stopping fails its health check, which must not count against this
             // machine.
@@ -211,6 +229,51 @@ impl<'a> Driver<'a> {
                 Some(next) = statuses.recv() => status = Some(next),
                 _ = timer.sleep(due.saturating_sub(now()).min(MAX_SLEEP)) => {}
             }
+        }
+    }
+
+    /// Stops the container if it has outlived its client. The lock is renewed meanwhile.
+    async fn stop_container(
+        &mut self,
+        container: &Container,
+        timer: &Timer,
+        inbox: &mut Inbox,
+        statuses: &mut UnboundedReceiver<Status>,
+    ) {
+        let since = now();
+        let grace_period = async {
+            loop {
+                inbox.receive();
+                self.learn_unit_deadline(inbox).await;
+                let remaining = self.supervision.container_kill_at(since).saturating_sub(now());
+                if remaining.is_zero() || !inbox.is_open {
+                    return;
+                }
+
+                tokio::select! {
+                    () = inbox.wait() => {}
+                    Some(status) = statuses.recv() => self.handle(Event::Renewal(status)),
+                    _ = timer.sleep(remaining.min(MAX_SLEEP)) => {}
+                }
+            }
+        };
+        if let Err(warning) = container.stop(grace_period, LOCK_TIMEOUT).await {
+            self.warnings.print(warning);
+        }
+    }
+
+    /// Finds out when systemd gives up on a stop of the unit. Its SIGKILL would miss the container.
+    async fn learn_unit_deadline(&mut self, inbox: &Inbox) {
+        if !self.needs_unit_deadline || !inbox.is_terminating() {
+            return;
+        }
+        self.needs_unit_deadline = false;
+
+        let stopped_at = now();
+        let question = spawn_blocking(enclosing_unit::running_stop_timeout);
+        if let Ok(Ok(Some(limit))) = timeout(self.time_until_kill(), question).await {
+            let deadline = stopped_at + limit - CONTAINER_RESERVE.min(limit / 2);
+            self.handle(Event::UnitDeadline(deadline));
         }
     }
 
@@ -365,7 +428,7 @@ impl<'a> Driver<'a> {
                 }
                 Action::Terminate => self.terminate(),
                 Action::ResetTerminated => self.terminated.clear(),
-                Action::Kill => tree::signal(&self.processes(), rustix::process::Signal::KILL),
+                Action::Kill => self.kill(),
                 Action::KillSleeps => self.kill_sleeps(),
                 Action::SpareDaemons => self.has_spared_daemons = true,
                 Action::ReportKilledWork => self.warnings.print(format!(
@@ -434,6 +497,20 @@ impl<'a> Driver<'a> {
             return self.leftovers().processes(&Kind::ALL);
         }
         descendants::with_descendants(descendants::children())
+    }
+
+    fn kill(&mut self) {
+        let processes = self.processes();
+        tree::signal(&processes, rustix::process::Signal::KILL);
+
+        let command = self.command.and_then(|pid| Pid::from_raw(pid.as_raw()));
+        let known_client = if self.container.is_some() { command } else { None };
+        if !self.has_reported_client
+            && let Some(warning) = killed_client_warning(&processes, known_client)
+        {
+            self.has_reported_client = true;
+            self.warnings.print(warning);
+        }
     }
 
     fn kill_sleeps(&mut self) {

@@ -18,6 +18,8 @@
 //! 5. The lock's [addresses](super::addresses) are assigned before the command starts, and removed
 //!    when it is told to stop. The lock is not released until they are gone.
 //! 6. Waiting for the command's [`leftovers`] postpones no deadline of the lock.
+//! 7. The lock is not released until the command's [`Container`] has stopped, or Docker has failed to
+//!    confirm that in time.
 
 mod driver;
 mod inbox;
@@ -49,6 +51,7 @@ pub(super) use self::terminations::Sender;
 use self::warnings::Warnings;
 use super::addresses::Addresses;
 use crate::config::KillMode;
+use crate::process::container::Container;
 use crate::process::descendants::{self, REAPER};
 use crate::process::virtual_ip::AddressState;
 use crate::system::clock::{MAX_SLEEP, Timer};
@@ -72,6 +75,8 @@ pub struct Assignment {
     pub session: Handover,
     /// The program and its arguments.
     pub command: Vec<OsString>,
+    /// The container that the command starts, if it is an attached `docker run`.
+    pub container: Option<Container>,
     /// An inherited duplicate of the standard input of `lock`.
     pub stdin: RawFd,
     /// The signals that `lock` has blocked for its own use. The command gets the mask without them.

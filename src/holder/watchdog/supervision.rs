@@ -66,6 +66,9 @@ pub(super) enum Event {
     },
     /// The whole unit has received SIGTERM, and every process of the command belongs to it.
     UnitTerminated,
+    /// The processes must get SIGKILL at this time, so that their container can be stopped before
+    /// systemd kills the watchdog.
+    UnitDeadline(Duration),
     /// `lock` is dead. `has_protected` is set if a process cannot be signalled from here.
     Orphaned {
         has_protected: bool,
@@ -249,6 +252,8 @@ pub(super) struct Supervision {
     /// many servers reload on SIGHUP.
     sigterm_received_at: Option<Duration>,
     is_unit_terminated: bool,
+    /// See [`Event::UnitDeadline`].
+    unit_deadline: Duration,
     /// When the command first got SIGTERM, unless a renewal has saved it since.
     stop_requested_at: Option<Duration>,
     actions: Vec<Action>,
@@ -270,6 +275,7 @@ impl Supervision {
             forwarded: SigSet::empty(),
             sigterm_received_at: None,
             is_unit_terminated: false,
+            unit_deadline: Duration::MAX,
             stop_requested_at: None,
             actions: Vec::new(),
         }
@@ -294,6 +300,7 @@ impl Supervision {
                 self.on_signal(now, signal, is_broadcast, is_in_group);
             }
             Event::UnitTerminated => self.is_unit_terminated = true,
+            Event::UnitDeadline(at) => self.unit_deadline = at,
             Event::Orphaned { has_protected } => self.on_orphaned(now, has_protected),
             Event::Exited(status) => self.on_exit(now, status),
             Event::Interrupted => {
@@ -343,11 +350,17 @@ impl Supervision {
 
     /// Returns when the processes get SIGKILL, unless an event changes that.
     pub(super) fn kill_at(&self) -> Duration {
+        let latest = self.grant.kill_at().min(self.unit_deadline);
         match self.stage {
-            Stage::Stopping { kill_at, .. } => kill_at.min(self.grant.kill_at()),
+            Stage::Stopping { kill_at, .. } => kill_at.min(latest),
             Stage::Killing { since, .. } => since,
-            _ => self.grant.kill_at(),
+            _ => latest,
         }
+    }
+
+    /// Returns when a container gets SIGKILL that has outlived its client since `since`.
+    pub(super) fn container_kill_at(&self, since: Duration) -> Duration {
+        if self.is_revoked { since } else { self.kill_at().min(since + self.stop_grace) }
     }
 
     /// Returns when the tick after the one at `now` is due.

@@ -8,13 +8,12 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::config::programs::locate;
+use crate::process::container::command_line::{DOCKER_OPTIONS, skip_options};
 use crate::system::query::output_within;
 
 /// The options whose value is a separate word, and can precede the subcommand.
 const SYSTEMCTL_OPTIONS: &str = "-C -H -M -n -o -p -P -s -t --capsule --check-inhibitors --host \
     --job-mode --kill-whom --lines --machine --output --property --root --signal --state --type";
-const DOCKER_OPTIONS: &str =
-    "-c -H -l --config --context --host --log-level --tlscacert --tlscert --tlskey";
 const COMPOSE_OPTIONS: &str = "-f -p --ansi --env-file --file --parallel --profile --progress \
     --project-directory --project-name";
 
@@ -72,8 +71,8 @@ impl Launcher {
             }
         };
         format!(
-            "this command only asks {service} to run the program, so `lock` could not stop it, and it \
-             would run on several machines at once. {remedy} (docs/recipes.md)"
+            "this command only asks {service} to run the program, so it could outlive the unit, and \
+             run on several machines at once. {remedy} (docs/recipes.md)"
         )
     }
 }
@@ -84,17 +83,6 @@ fn starts_container(arguments: &[&str]) -> bool {
         ["compose", rest @ ..] => matches!(skip_options(rest, COMPOSE_OPTIONS), ["up", ..]),
         _ => false,
     }
-}
-
-/// Returns the words from the subcommand on. `with_values` lists the options that take a value.
-fn skip_options<'a>(mut words: &'a [&'a str], with_values: &str) -> &'a [&'a str] {
-    while let [option, rest @ ..] = words
-        && option.starts_with('-')
-    {
-        let has_value = with_values.split(' ').any(|name| name == *option);
-        words = if has_value { rest.get(1..).unwrap_or_default() } else { rest };
-    }
-    words
 }
 
 /// Returns whether a program called `docker` is really Podman, which has no daemon.

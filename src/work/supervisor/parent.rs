@@ -204,11 +204,13 @@ impl Child {
         // An orphan of an inherited child cannot be told from one of the node. Only leader work must
         // be gone before the voters are released, so nothing else justifies killing both.
         let must_kill = self.state.has_work || !self.has_inherited_children;
-        if must_kill && !descendants::kill_all(KILL_TIMEOUT).await {
+        let warn_of_survivors = || {
             warn!(
                 "cannot kill the node's child processes; voters must wait for the lease to expire"
             );
-            return;
+        };
+        if must_kill && !descendants::kill_programs(KILL_TIMEOUT).await {
+            return warn_of_survivors();
         }
 
         if let Some(job) = self.state.lose_hook.take()
@@ -217,6 +219,10 @@ impl Child {
         {
             warn!("cannot kill the hook; voters must wait for the lease to expire");
             return;
+        }
+        // Docker must not delay the hook, but a container must be gone before the release.
+        if must_kill && !descendants::kill_all(KILL_TIMEOUT).await {
+            return warn_of_survivors();
         }
         if let Some(working) = self.state.working {
             wait_removed(working.address, working.end_at).await;
@@ -248,7 +254,7 @@ async fn run_hook_until(hook: &Job, end_at: Instant) -> bool {
         }
     };
 
-    while descendants::reap(|_, _| {}) && SystemClock.now() < end_at {
+    while descendants::has_programs() && SystemClock.now() < end_at {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     drop(stream);
@@ -256,7 +262,7 @@ async fn run_hook_until(hook: &Job, end_at: Instant) -> bool {
     if SystemClock.now() >= kill_at {
         warn!(hook = name, "hook killed at its deadline");
     }
-    descendants::kill_all(KILL_TIMEOUT).await
+    descendants::kill_programs(KILL_TIMEOUT).await
 }
 
 #[cfg(test)]

@@ -46,6 +46,7 @@ use crate::install::environment::Environment;
 use crate::install::launch::container_warning;
 use crate::install::quoting::as_text;
 use crate::install::sandbox::Sandbox;
+use crate::process::container::command_line::AttachedRun;
 use crate::startup::role::Role;
 use crate::system::accounts::{find_user, uid_and_gid};
 
@@ -116,6 +117,7 @@ impl WorkPlan {
         {
             plan.warnings = check_overrides(&settings)?;
             check_program(drop_in, &plan.sandbox)?;
+            check_restart_policy(drop_in, saved.as_ref())?;
         }
 
         if action == Action::Remove && !settings.value("ExecStart").contains(" exec ") {
@@ -169,10 +171,8 @@ impl WorkPlan {
     /// Returns the warnings for a node that runs with `config`.
     pub(super) fn warnings(&self, config: &Config) -> Vec<String> {
         let mut warnings = self.warnings.clone();
-        if let Some(drop_in) = &self.drop_in
-            && let Some(program) = drop_in.command.first()
-        {
-            warnings.extend(container_warning(program, config));
+        if let Some(drop_in) = &self.drop_in {
+            warnings.extend(container_warning(&drop_in.command, config));
         }
         warnings
     }
@@ -367,6 +367,18 @@ fn check_overrides(settings: &Settings) -> Result<Vec<String>, Failure> {
         )));
     }
     Ok(warnings)
+}
+
+/// Refuses a new command whose container Docker's daemon would start again on its own.
+fn check_restart_policy(drop_in: &DropIn, saved: Option<&DropIn>) -> Result<(), Failure> {
+    let is_new = saved.is_none_or(|saved| saved.command != drop_in.command);
+    let conflict = AttachedRun::parse(&drop_in.command).and_then(AttachedRun::restart_conflict);
+    match conflict {
+        Some(conflict) if is_new && conflict.is_refused => {
+            Err(Failure::usage(conflict.explanation).nothing_changed())
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Fails if the service has an option that only `exec` accepts.

@@ -276,13 +276,17 @@ fn changed_or_lost_command_is_reported() {
 
     on_machines(|[a]| {
         a.install("docker", "exec sleep 600");
-        let output = a.run(&format!("{SETUP} --new-cluster --user coordinator -- docker run"));
+        let output = a.run(&format!("{SETUP} --new-cluster --user coordinator -- docker start"));
         assert!(
-            output.contains("Command: /usr/local/bin/docker run\nAccount: coordinator\n"),
+            output.contains("Command: /usr/local/bin/docker start\nAccount: coordinator\n"),
             "{output}"
         );
         assert!(output.contains("hooks.on_lose"), "{output}");
         assert!(a.run("ringrift-p2p check").contains("hooks.on_lose"));
+        a.assert_fails(
+            &format!("{SETUP} -- docker run --restart always app"),
+            "remove that option",
+        );
 
         a.run("systemctl revert ringrift-p2p; ! systemctl restart ringrift-p2p");
         a.assert_fails("ringrift-p2p check", REMEDY);
