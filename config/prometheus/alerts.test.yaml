@@ -909,6 +909,23 @@ tests:
       - expr: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing"}'
         eval_time: 6m
         exp_samples: []
+  - name: RingriftJobOverdue fires, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_job_overdue{job="ringrift",instance="a",name="backup",user="root"}', values: '0 1x90'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="job_overdue"}', values: '0 1x90'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 20m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftJobOverdue",alertstate="firing",job="ringrift",name="backup",user="root",severity="warning"}', value: 1}]
+  - name: RingriftJobOverdue is quiet once the job has run
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_job_overdue{job="ringrift",instance="a",name="backup",user="root"}', values: '1x20 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS'
+        eval_time: 6m
+        exp_samples: []
   - name: RingriftLockHolderSilent fires once for the cluster, and no other alert does
     interval: 15s
     input_series:

@@ -311,7 +311,7 @@ groups:
         # recovering and failing again may never reach its own alert. The rule avoids changes(), because
         # VictoriaMetrics counts the first sample of a new node as a change.
         expr: >-
-          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|two_clusters|store_failed|leader_unhealthy|work_stop.*|leader_lost|other_key|insecure|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|holder_stuck|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
+          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|two_clusters|store_failed|leader_unhealthy|work_stop.*|leader_lost|other_key|insecure|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|holder_stuck|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_overdue|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
           or max by (job, problem) (max_over_time(ringrift_p2p_problem{problem="program_failing"}[5m])
           - min_over_time(ringrift_p2p_problem{problem="program_failing"}[5m])) > 0
         for: 15m
@@ -508,6 +508,14 @@ groups:
           summary: 'The job {{ $labels.name }} of user {{ $labels.user }} failed'
           description: '`ringrift-p2p jobs {{ $labels.name }}` shows where it ran and how it ended.'
           runbook: docs/runbook.md#a-job-failed
+      - alert: RingriftJobOverdue
+        expr: min by (job, name, user) (min_over_time(ringrift_p2p_job_overdue[1m])) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The job {{ $labels.name }} of user {{ $labels.user }} hangs, or has stopped running'
+          description: '`ringrift-p2p status` says when it last started, and what is usual.'
+          runbook: docs/runbook.md#a-job-is-overdue
 
       # During a migration: run --shadow.
       - alert: RingriftShadowDisagrees

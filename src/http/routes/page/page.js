@@ -882,12 +882,16 @@
 
   const unixClock = unix => clock(new Date(1000 * unix));
 
-  function runState(run) {
+  const needsAttention = job => hasFailed(job.runs[0]) || job.overdue === true;
+
+  function runState(run, isOverdue) {
     let label = humanize(run.outcome);
     if (run.outcome === "finished" && run.exit_status !== null) {
       label = hasFailed(run) ? `failed (exit ${run.exit_status})` : "success";
     }
+    if (isOverdue) label += ", overdue";
     if (hasFailed(run)) return state("dead", null, label);
+    if (isOverdue) return state("suspect", null, label);
     return state(run.outcome === "running" ? "running" : "alive", null, label);
   }
 
@@ -895,7 +899,7 @@
     return row(
       {},
       head(job.job, job.user === "root" ? null : span("tag", job.user)),
-      cell("Result", "half", runState(run)),
+      cell("Result", "half", runState(run, job.overdue && run === job.runs[0])),
       cell("Node", "half", nodeLink(run.node)),
       cell("Started", "half", unixClock(run.started_unix)),
       cell("Duration", "n half", duration(run.duration_seconds)),
@@ -910,7 +914,7 @@
 
   function renderJobs(jobs) {
     const shown = [...jobs]
-      .sort((a, b) => hasFailed(b.runs[0]) - hasFailed(a.runs[0]))
+      .sort((a, b) => needsAttention(b) - needsAttention(a))
       .slice(0, MAX_JOB_ROWS);
     const earlier = jobs
       .flatMap(job => job.runs.slice(1).map(run => [job, run]))
