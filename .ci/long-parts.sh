@@ -164,7 +164,7 @@ part_debian_13() {
   local -x RINGRIFT_DEBIAN_13=$PWD/target/debian-13
   run_tests cargo test --test slow setup::readme:: -- --ignored
   run_tests cargo test --test slow coordinator::firewall:: -- --ignored
-  run_tests cargo test --test slow anacron::script_finds_midnight -- --ignored
+  run_tests cargo test --test slow anacron::job_runs_on_a_day_without -- --ignored
   run_tests cargo test --test slow variables_that_systemd_ignores -- --ignored
   run_tests cargo test --test slow setup::environment:: -- --ignored
   # The root has no container engine.

@@ -118,6 +118,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn user_is_read_despite_a_name_that_is_cut_inside_a_letter() {
+        let thread = std::thread::spawn(|| {
+            rustix::thread::set_name(c"выгрузка").unwrap();
+            read_status_field(&rustix::thread::gettid().to_string(), "Uid")
+        });
+        let uids = thread.join().unwrap().expect("the status should be readable");
+        assert!(uids.starts_with(&format!("{}\t", getuid().as_raw())), "{uids}");
+    }
+
+    #[test]
     fn exiting_process_has_not_changed_its_cgroup() {
         let own = "1:name=systemd:/system.slice/a.service\n0::/system.slice/a.service\n";
         let exiting = "1:name=systemd:/\n0::/system.slice/a.service\n";

@@ -637,9 +637,12 @@ fn ttl_that_cannot_outlast_the_lease_draws_a_warning() {
     assert!(!fixture.lock(0).log().contains("cannot outlast"));
 
     // A plain lock warns in the journal, but not from cron, which may inherit the variable.
-    for (stream, warns) in [("$(stat -L -c %d:%i /dev/stderr)", true), ("8:1", false)] {
+    let journal = "$(stat -L -c %d:%i /dev/stderr)";
+    for (holder, stream, warns) in
+        [("lock", journal, true), ("once", journal, true), ("lock", "8:1", false)]
+    {
         let script = format!(
-            "JOURNAL_STREAM={stream} \"$0\" lock --url {} --ttl 6s backup -- sleep 1",
+            "JOURNAL_STREAM={stream} \"$0\" {holder} --url {} --ttl 6s backup -- sleep 1",
             fixture.cluster.http(2)
         );
         let mut shell = fixture.cluster.net(2).command("sh");

@@ -1,9 +1,6 @@
 //! Runs the recipes for scheduled jobs verbatim, under systemd and with an admin token.
 
-use core::time::Duration;
-use std::thread;
-
-use support::documents::{recipe, rows, text};
+use support::documents::recipe;
 use support::harness::needs;
 use support::systemd::machine::{Machine, Pair};
 use support::wait_for;
@@ -143,75 +140,6 @@ needrestart -l -r l";
     assert!(!would_restart_job());
     a.run("rm /etc/needrestart/conf.d/nightly.conf");
     assert!(would_restart_job(), "the upgrade does not concern the job");
-}
-
-/// `b` invokes every job more than the default window after `a`, as after a random delay or a late
-/// boot.
-#[test(part = "recipes")]
-fn late_machine_skips_jobs_with_the_documented_windows() {
-    const TIMERS: [(&str, &str, &str); 3] = [
-        ("randomized", "once --within 15m", "RandomizedDelaySec=2s"),
-        ("persistent", "once --within 20h", "Persistent=true"),
-        ("control", "once", ""),
-    ];
-    needs(&["anacron", "run-parts"]);
-    let pair = Pair::boot();
-    let [a, b] = &pair.machines;
-    let script = recipe("Anacron and run-parts", "sh");
-    let invoke_all = |machine: &Machine| {
-        machine.run("rm -f /etc/cron.daily/* /etc/cron.hourly/* /var/spool/anacron/*");
-        install_job(machine, "nightly");
-        machine.run(&script);
-        machine.run("env -i /usr/sbin/anacron -d -n cron.daily");
-
-        for job in ["first", "second"] {
-            install_job(machine, job);
-            machine.run(
-                &script
-                    .replace("daily", "hourly")
-                    .replace("$window", "30m")
-                    .replace("nightly", job),
-            );
-        }
-        let hourly = "env -i PATH=/usr/bin:/bin run-parts --report /etc/cron.hourly";
-        assert_eq!(machine.run(hourly), "", "cron would send mail");
-
-        for (job, once_command, setting) in TIMERS {
-            if let Some(window) = once_command.strip_prefix("once --within ") {
-                let schedulers = rows(&text("docs/recipes.md"), "scheduler");
-                let (key, _) = setting.split_once('=').unwrap();
-                let row = schedulers.iter().find(|row| row[0].contains(key)).expect(key);
-                assert_eq!(row[2], format!("`{window}`"));
-            }
-            install_job(machine, job);
-            let mut timer = recipe("systemd timer", "sh")
-                .replace(" once ", &format!(" {once_command} "))
-                .replace("[Timer]", &format!("[Timer]\n{setting}"))
-                .replace("nightly", job);
-            if job == "persistent" {
-                // The machine was off at 03:00.
-                let stamp = "/var/lib/systemd/timers/stamp-persistent.timer";
-                machine
-                    .run(&format!("install -D /dev/null {stamp}; touch -d '2 days ago' {stamp}"));
-            } else {
-                timer = elapsing_soon(&timer);
-            }
-            machine.run(&timer);
-        }
-        TIMERS.iter().for_each(|(job, ..)| wait_succeeded(machine, job));
-    };
-    invoke_all(a);
-    thread::sleep(Duration::from_secs(31));
-    invoke_all(b);
-    for job in ["nightly", "first", "second", "randomized", "persistent"] {
-        assert_eq!([run_count(a, job), run_count(b, job)], [1, 0], "{job}");
-    }
-    assert_eq!(
-        [run_count(a, "control"), run_count(b, "control")],
-        [1, 1],
-        "`b` was not late enough"
-    );
-    b.run("grep -q . /var/spool/anacron/cron.daily");
 }
 
 #[test(part = "systemd")]

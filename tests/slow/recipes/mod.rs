@@ -9,6 +9,7 @@ mod booted_jobs;
 mod booted_keepalived;
 mod booted_leftovers;
 mod booted_mounts;
+mod booted_schedules;
 mod booted_services;
 mod booted_stops;
 mod celery;

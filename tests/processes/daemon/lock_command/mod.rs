@@ -1,6 +1,7 @@
 //! How `lock` and `once` treat their command, against a cluster of one node.
 
 mod cloud;
+mod containers;
 mod flock;
 mod launchers;
 mod leftovers;

@@ -41,15 +41,63 @@ fn advised_rerun_of_a_job_with_a_wide_window_records_no_run() {
 
     let (_, _, log) = machine.run(scheduled);
     assert!(log.contains(rerun), "{log}");
-    let (_, _, log) = machine.run("$P once backup -- true");
-    assert!(!log.contains(rerun), "{log}");
+    let (_, _, log) = machine.run("$P once backup -- echo ran");
+    assert!(log.contains("skipped") && !log.contains(rerun), "{log}");
+}
+
+#[test]
+fn each_command_under_one_name_runs_once() {
+    let machine = Machine::new();
+    let run_loop = |options: &str, name: &str, separator: &str| {
+        let call = format!("$P once {options} {name} -- echo $db {separator}");
+        machine.run(&format!("(for db in a b c a b; do {call} done; wait) | sort | xargs")).1
+    };
+    assert_eq!(run_loop("", "sequential", ";"), "a b c\n");
+    assert_eq!(run_loop("", "parallel", "&"), "a b c\n");
+    assert_eq!(run_loop("--within 30s", "within", ";"), "a\n");
+    assert_eq!(run_loop("--no-retry", "no-retry", ";"), "a\n");
+}
+
+#[test]
+fn daily_job_is_overdue_after_three_days_until_it_is_forgotten() {
+    const DAY: u64 = 86_400;
+    let machine = Machine::new();
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    for day in (3..13).rev() {
+        // The leader also compares the time since the invocations.
+        let due = format!("\"due_unix\": {}, \"waited_seconds\": {day}", now - day * DAY);
+        for fields in
+            [&format!("\"once_within_seconds\": 0, {due}"), "\"ended\": true, \"done\": true"]
+        {
+            let post = format!(
+                "curl -fs localhost:8770/locks/backup -d '{{\"attempt\": {day}, {fields}}}'"
+            );
+            assert_eq!(machine.run(&post).0, 0, "{post}");
+        }
+    }
+
+    machine.wait_for_problem("job_overdue", true);
+    let status = machine.run("$P status").1.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(
+        status.contains("at least every 1 d") && status.contains("jobs forget backup"),
+        "{status}"
+    );
+    assert!(machine.run("$P jobs").1.contains(", overdue"));
+    let metrics = machine.run("curl -s localhost:8770/metrics").1;
+    assert!(
+        metrics.contains(r#"ringrift_p2p_job_overdue{name="backup",user="root"} 1"#),
+        "{metrics}"
+    );
+
+    assert_eq!(machine.run("$P jobs forget backup").0, 0);
+    machine.wait_for_problem("job_overdue", false);
 }
 
 #[test]
 fn killing_the_command_cancels_the_run() {
     let machine = Machine::new();
     let once = machine.hold("once nightly", IDLE);
-    let waiter = machine.start("$P once nightly -- echo took over");
+    let waiter = machine.start("$P once --within 30s nightly -- echo took over");
     machine.wait_for_waiter();
 
     kill(machine.command_pid(), Signal::TERM);

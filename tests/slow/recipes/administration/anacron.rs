@@ -54,24 +54,20 @@ fn job_runs_once_a_day_whenever_the_machines_boot() {
     assert_eq!(runs, ["10 07:37\n11 02:06\n12 23:40\n13 00:06", "", "14 07:37"]);
 }
 
-/// The part `debian-13` repeats this with the `date` of uutils, which parses fewer formats.
-#[test(part = "recipes")]
-fn script_finds_midnight_without_a_warning() {
-    let site = apply(&recipe_commands("Anacron and run-parts"), "echo ran");
-    assert_eq!(site.machines[0].run("/etc/cron.daily/nightly"), "ran");
-}
-
 #[test(part = "recipes")]
 fn job_runs_on_a_day_without_a_midnight() {
     let site = apply(&recipe_commands("Anacron and run-parts"), "date +%Z >>/tmp/runs");
-    let a = &site.machines[0];
 
     // This zone moves from 00:00 to 01:00 on 5 September 2027.
     let zone = "TZ=STD0DST,M9.1.0/0,M4.1.0/0";
-    a.run(&format!(
-        "{zone} faketime --exclude-monotonic '2027-09-05 07:37' /etc/cron.daily/nightly"
-    ));
-    assert_eq!(a.run("cat /tmp/runs"), "DST");
+    for (machine, time) in site.machines.iter().zip(["07:37", "09:00"]) {
+        machine.run(&format!(
+            "{zone} faketime --exclude-monotonic '2027-09-05 {time}' anacron -d -n cron.daily"
+        ));
+        change_leader(&site);
+    }
+    let runs = [0, 1].map(|machine| site.machines[machine].run("cat /tmp/runs"));
+    assert_eq!(runs, ["DST", ""]);
 }
 
 #[test(part = "recipes")]

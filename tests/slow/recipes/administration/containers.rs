@@ -4,10 +4,9 @@ use super::copies::Copies;
 use super::locks::undo_edit;
 use super::routine::{Administrator, Placement, add_override};
 use super::{cluster, recipe_commands};
-use crate::recipes::coordinator::container::{RECIPE, follow_recipe, start_docker};
+use crate::recipes::coordinator::container::{follow_recipe, setup_arguments, start_docker};
 use crate::recipes::site::SETUP;
 use support::harness::needs;
-use support::systemd::coordinator::SETUP_ARGUMENTS;
 use support::systemd::machine::{BUILD_IMAGE, Machine};
 
 /// As the first process of a container, it would ignore SIGTERM without the trap.
@@ -70,12 +69,7 @@ fn coordinator_in_a_container_survives_administration() {
     administrator.run("systemctl restart docker");
     administrator.attempt("docker start coordinator");
 
-    // Only the recipe's drop-in stops the container after this crash. The first machine has a copy
-    // in `/etc`, which the recipe must move out of the reach of `systemctl revert`.
-    let first = &administrator.site.machines[0];
-    first.run("mv {/usr/local/lib,/etc}/systemd/system/ringrift-p2p.service.d/docker.conf");
-    first.paste(&recipe_commands(RECIPE));
-    administrator.run(&format!("systemctl revert ringrift-p2p; {SETUP} {SETUP_ARGUMENTS}"));
+    administrator.run(&format!("systemctl revert ringrift-p2p; {SETUP} {}", setup_arguments()));
     let active = administrator.expect_one_copy("the repair");
     administrator.kill_node(active);
     administrator.expect_one_copy("a crash of the node");

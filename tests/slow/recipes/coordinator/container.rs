@@ -4,15 +4,13 @@ use std::fs;
 use std::process::Command;
 
 use super::{DROP_INS, Site};
-use support::documents::recipe;
+use support::documents::Markdown;
 use support::harness::skip_for_lack_of;
-use support::systemd::coordinator::{
-    SETUP_ARGUMENTS, deploy_command, maintenance_commands, rollback_command,
-};
+use support::systemd::coordinator::{deploy_command, maintenance_commands, rollback_command};
 use support::systemd::machine::Machine;
 use support::wait_for;
 
-pub(in crate::recipes) const RECIPE: &str = "A coordinator in a container";
+const RECIPE: &str = "A coordinator in a container";
 
 /// The node's output, which includes the program's. Unlike the journal, it survives a reboot.
 const LOG: &str = "/var/node.log";
@@ -50,15 +48,25 @@ pub(in crate::recipes) fn start_docker(machine: &Machine) {
     machine.run(START_DOCKER);
 }
 
+fn recipe_block(containing: &str) -> String {
+    Markdown::read("docs/recipes.md").section(RECIPE).block_with("sh", containing)
+}
+
+/// Returns the arguments that the recipe passes to `setup`.
+pub(in crate::recipes) fn setup_arguments() -> String {
+    let command = recipe_block("docker run");
+    command.split_once(" setup ").expect(&command).1.trim_end().to_owned()
+}
+
 pub(in crate::recipes) fn follow_recipe() -> Site {
     let site = Site::boot(3);
     for machine in &site.machines {
         machine.install("myapp", PROGRAM);
         start_docker(machine);
-        machine.paste(&recipe(RECIPE, "sh"));
+        machine.paste(&recipe_block("useradd"));
         machine.run(&format!("mkdir -p {DROP_INS}; echo '[Service]\nStandardOutput=append:{LOG}' >{DROP_INS}/log.conf"));
     }
-    site.create_cluster(SETUP_ARGUMENTS, &recipe(RECIPE, "yaml"));
+    site.create_cluster(&setup_arguments(), "");
     site
 }
 
@@ -124,15 +132,15 @@ fn containers_never_overlap() {
     site.machines[leader].run("kill -KILL $(curl -s localhost:8770/status | jq .pid)");
     assert_moves_from(&site, leader);
 
-    // If the supervisor dies too, `on_lose` does not run. Without a network, the restarted node
-    // cannot be elected again.
+    // If the supervisor dies too, systemd kills the reaper, and the restarted node stops the container.
+    // Without a network, that node cannot be elected again.
     let leader = wait_settled(&site);
     site.bridge.set_forwarding(leader, false);
     site.machines[leader].run(
         "pids=$(curl -s localhost:8770/status | jq '.supervisor_pid, .pid')
          kill -STOP $pids; kill -KILL $pids",
     );
-    assert_moves_from(&site, leader);
+    wait_for("the container to stop", || (!is_running(&site, leader)).then_some(()));
     site.bridge.set_forwarding(leader, true);
 
     // A reboot.
@@ -171,4 +179,36 @@ fn procedures_apply_to_a_container() {
 
     site.machines[0].run(&end_maintenance);
     wait_version(&site, 1);
+}
+
+#[test(part = "docker")]
+fn lock_leaves_no_container_however_it_ends() {
+    const LOCK: &str =
+        "ringrift-p2p lock web --grace 4s -- docker run --name web --network host myapp:1";
+    let site = Site::boot(1);
+    let machine = &site.machines[0];
+    machine.install("myapp", PROGRAM);
+    start_docker(machine);
+    site.create_cluster("", "");
+
+    let main_pid = "$(systemctl show -P MainPID holder)";
+    for (stop, is_graceful) in [
+        (format!("kill -KILL {main_pid}"), false),
+        (format!("pkill -KILL -P {main_pid} leader-work"), false),
+        ("pkill -KILL -x docker".to_owned(), true),
+        // The program hangs after its save, so the stop would time out.
+        ("systemctl stop holder".to_owned(), true),
+    ] {
+        machine.run(&format!(
+            "rm -f {LOG}
+             systemd-run --collect -u holder -p TimeoutStopSec=6 -p StandardOutput=file:{LOG} {LOCK}"
+        ));
+        machine.wait_until(&format!("grep started {LOG}"));
+
+        machine.run(&format!("{stop}; ringrift-p2p lock web -- true"));
+        assert!(!is_running(&site, 0), "{stop}");
+        let log = machine.run("docker logs web; docker rm web");
+        assert!(log.contains("myapp saved") || !is_graceful, "{stop}: {log}");
+        machine.wait_until("! systemctl cat holder");
+    }
 }
