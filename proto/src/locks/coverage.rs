@@ -82,9 +82,9 @@ pub struct Coverage {
 struct JobMemory {
     /// The token of the latest run with which a call was answered.
     latest_token: u64,
-    /// The latest slot, and when its first answered call was made. The leader reports a repeated
-    /// call too, but forgets it at a failover.
-    first_call: Option<(u64, Instant)>,
+    /// The first answered call of the latest slot. The leader reports a repeated call too, but forgets
+    /// it at a failover.
+    first_call: Option<JobCall>,
     /// This machine's latest run that has opened a window, followed by those that have joined it.
     own_runs: VecDeque<OwnRun>,
 }
@@ -193,10 +193,8 @@ impl Coverage {
 impl JobMemory {
     fn record_answer(&mut self, call: &JobCall, token: u64) {
         self.latest_token = self.latest_token.max(token);
-        if let Some(slot_ms) = call.slot_ms
-            && self.first_call.is_none_or(|(latest_ms, _)| latest_ms < slot_ms)
-        {
-            self.first_call = Some((slot_ms, call.invoked_at));
+        if call.slot_ms > self.first_call.and_then(|first| first.slot_ms) {
+            self.first_call = Some(*call);
         }
     }
 
@@ -225,7 +223,9 @@ impl JobMemory {
         repeated: bool,
     ) -> NextStep {
         let needs_slot = query.purpose == Purpose::Slot && !call.is_in_plain_window(&run);
-        if needs_slot && !(call.is_slots_success(&run) && self.is_first_in_slot(call, repeated)) {
+        if needs_slot
+            && !(call.is_slots_success(&run) && self.is_first_in_slot(call, &run, repeated))
+        {
             return NextStep::Ask(call.plain_query());
         }
 
@@ -246,14 +246,17 @@ impl JobMemory {
         if needs_slot { NextStep::AnswerFromSlot(result) } else { NextStep::Answer(result) }
     }
 
-    /// Returns whether `call` is this machine's first in its slot. A script's later call is new work.
-    fn is_first_in_slot(&self, call: &JobCall, repeated: bool) -> bool {
+    /// Returns whether `call` counts as this machine's first in its slot, whose latest finished run is
+    /// `run`. A script's later call is new work.
+    fn is_first_in_slot(&self, call: &JobCall, run: &Run, repeated: bool) -> bool {
         match self.first_call {
-            Some((slot_ms, first_at)) if Some(slot_ms) == call.slot_ms => {
-                call.invoked_at.since(first_at) <= SIMULTANEOUS
+            Some(first) if first.slot_ms == call.slot_ms => {
+                // Unless the run has joined another, nothing shows that a loop has got past its first command.
+                let has_run = first.command_digest == call.command_digest || run.invocation.force;
+                has_run && call.invoked_at.since(first.invoked_at) <= SIMULTANEOUS
             }
             // The calls of an earlier slot have been forgotten.
-            Some((slot_ms, _)) if Some(slot_ms) > call.slot_ms => false,
+            Some(first) if first.slot_ms > call.slot_ms => false,
             _ => !repeated,
         }
     }

@@ -226,6 +226,14 @@ fn loop_covers_a_late_machine_only_if_every_command_has_succeeded() {
 }
 
 #[test]
+fn late_machine_finishes_a_loop_that_was_interrupted_after_its_first_command() {
+    let interrupted = Once { command: 1, outcome: Outcome::Interrupted, ..scheduled("a", 60) };
+    let [first, second, third] = [0, 1, 2].map(|command| Once { command, ..scheduled("b", 120) });
+    let invocations = [scheduled("a", 0), interrupted, first, second, third];
+    assert_eq!(runs(invocations), [true, true, false, true, true]);
+}
+
+#[test]
 fn copies_of_another_command_run_once() {
     let mut cluster = Cluster::new();
     let other = Once { command: 1, ..by_hand("a", 0) };
