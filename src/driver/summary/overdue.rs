@@ -5,7 +5,7 @@
 //! longest gap and duration that it has seen. All times are in milliseconds.
 
 use ringrift_client::api::summary::OverdueJob;
-use ringrift_proto::locks::Jobs;
+use ringrift_proto::locks::{Jobs, MAX_RUNS};
 use ringrift_wire::{Invocation, JobKey, Outcome, Run};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,9 +38,18 @@ impl Extremes {
     }
 }
 
+/// A run that a schedule may have started: neither a retry nor forced.
+#[derive(Clone, Copy, Debug)]
+struct Start {
+    due_ms: u64,
+    within_ms: u32,
+}
+
 /// What is known about a job's past.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Past {
+    /// The latest starts, by token. The stored runs may have few, as the commands of a loop are forced.
+    starts: BTreeMap<u64, Start>,
     /// When the oldest known run was due.
     since: Option<u64>,
     /// The extremes since `recent_since`, and in the period of [`MEMORY`] before that.
@@ -52,7 +61,9 @@ struct Past {
 impl Past {
     /// Adds the stored runs, which are ordered by their tokens.
     fn add(&mut self, runs: &[Run]) {
-        let scheduled = scheduled_invocations(runs);
+        self.add_starts(runs);
+
+        let scheduled = self.starts_in_order();
         if let (Some(first), Some(last)) = (scheduled.first(), scheduled.last()) {
             self.since = Some(self.since.unwrap_or(u64::MAX).min(first.due_ms));
             if last.due_ms.abs_diff(self.recent_since) >= MEMORY {
@@ -64,6 +75,32 @@ impl Past {
         let successes = runs.iter().filter(|run| has_succeeded(run));
         let duration = successes.filter_map(|run| run.duration_ms).max();
         self.recent = self.recent.max(Extremes { gap: longest_gap(&scheduled), duration });
+    }
+
+    fn add_starts(&mut self, runs: &[Run]) {
+        // The oldest stored run may be the retry of one that has left the history.
+        let newest_known = self.starts.last_key_value().map(|(&token, _)| token);
+
+        let mut unfinished: Option<Invocation> = None;
+        for &Run { token, invocation, outcome, .. } in runs {
+            let Invocation { due_ms, within_ms, force, .. } = invocation;
+            let is_retry = unfinished
+                .is_some_and(|previous| previous.due_ms.abs_diff(due_ms) <= within_ms.into());
+            if !force && !is_retry && Some(token) > newest_known {
+                self.starts.insert(token, Start { due_ms, within_ms });
+            }
+            unfinished = (outcome != Outcome::Finished).then_some(invocation);
+        }
+
+        while self.starts.len() > MAX_RUNS {
+            self.starts.pop_first();
+        }
+    }
+
+    fn starts_in_order(&self) -> Vec<Start> {
+        let mut starts: Vec<Start> = self.starts.values().copied().collect();
+        starts.sort_by_key(|start| start.due_ms);
+        starts
     }
 
     fn extremes(&self) -> Extremes {
@@ -133,11 +170,11 @@ impl OverdueTracker {
 /// Returns when the job with these stored runs becomes overdue, if ever. `past` includes them.
 fn expectation(runs: &[Run], past: &Past) -> Option<Expectation> {
     let latest = runs.last()?;
-    let scheduled = scheduled_invocations(runs);
-    let last_due = scheduled.last().map_or(0, |invocation| invocation.due_ms);
+    let scheduled = past.starts_in_order();
+    let last_due = scheduled.last().map_or(0, |start| start.due_ms);
     let spans_a_week = |since: u64| last_due.saturating_sub(since) >= WEEK;
 
-    // An outage that only the leader remembers must not delay what the stored runs show.
+    // An earlier outage must not delay what the latest runs show.
     let gap = match scheduled.first() {
         Some(first) if spans_a_week(first.due_ms) => longest_gap(&scheduled),
         _ => past.extremes().gap,
@@ -158,37 +195,20 @@ fn expectation(runs: &[Run], past: &Past) -> Option<Expectation> {
     Some(Expectation { deadline: ended.saturating_add(limit), usual: Some(gap) })
 }
 
-/// Returns the invocations that have run, by their due time, without retries and forced runs.
-fn scheduled_invocations(runs: &[Run]) -> Vec<Invocation> {
-    let mut scheduled = Vec::new();
-    let mut unfinished: Option<Invocation> = None;
-    for Run { invocation, outcome, .. } in runs {
-        let is_retry = unfinished.is_some_and(|previous| {
-            previous.due_ms.abs_diff(invocation.due_ms) <= invocation.within_ms.into()
-        });
-        if !invocation.force && !is_retry {
-            scheduled.push(*invocation);
-        }
-        unfinished = (*outcome != Outcome::Finished).then_some(*invocation);
-    }
-    scheduled.sort_by_key(|invocation| invocation.due_ms);
-    scheduled
-}
-
-fn longest_gap(scheduled: &[Invocation]) -> u64 {
+fn longest_gap(scheduled: &[Start]) -> u64 {
     let gaps = scheduled.array_windows().map(|[earlier, later]| later.due_ms - earlier.due_ms);
     gaps.max().unwrap_or(0)
 }
 
 /// Returns whether most gaps are similar to one of them.
-fn is_regular(scheduled: &[Invocation]) -> bool {
+fn is_regular(scheduled: &[Start]) -> bool {
     // The window of a late run reaches back to its slot, so its start does not vary with the delay.
-    let window_start = |job: &Invocation| job.due_ms.saturating_sub(job.within_ms.into());
+    let window_start = |start: &Start| start.due_ms.saturating_sub(start.within_ms.into());
     let gaps: Vec<u64> = scheduled
         .array_windows()
         .map(|[earlier, later]| window_start(later).abs_diff(window_start(earlier)))
         .collect();
-    let window = scheduled.iter().map(|job| u64::from(job.within_ms)).min().unwrap_or(0);
+    let window = scheduled.iter().map(|start| u64::from(start.within_ms)).min().unwrap_or(0);
 
     gaps.iter().any(|&gap| {
         // Months differ by a day, and a wide window suggests a random delay.

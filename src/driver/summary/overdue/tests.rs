@@ -18,6 +18,7 @@ fn late_run(slot: u64, delay: u64) -> Run {
     let within_ms = u32::try_from(30_000 + delay).unwrap();
     let invocation = Invocation { due_ms, within_ms, force: false, ..fixtures::run().invocation };
     Run {
+        token: due_ms,
         invocation,
         started_ms: due_ms,
         outcome: Outcome::Finished,
@@ -142,6 +143,16 @@ fn irregular_runs_by_hand_raise_no_alarm() {
         }
         assert_eq!(replay(&runs, false), (0, None), "mean {mean}");
     }
+}
+
+#[test]
+fn loop_over_several_commands_is_regular() {
+    let mut runs = Vec::new();
+    for first in calendar(DAY, 20, |_| true) {
+        let invocation = Invocation { force: true, ..first.invocation };
+        runs.extend([first, Run { invocation, ..first }, Run { invocation, ..first }]);
+    }
+    assert_eq!(replay(&runs, true), (0, Some(36 * HOUR)));
 }
 
 #[test]
