@@ -18,6 +18,7 @@
 //!    contain none, and the command arrives over the socket. It also ignores signals that are sent
 //!    to a whole unit or terminal.
 
+use core::future::ready;
 use core::time::Duration;
 use ringrift_proto::time::Instant;
 use rustix::process::{
@@ -192,7 +193,7 @@ pub fn run() -> io::Result<()> {
 
         let Some(job) = reaper.receive_job().await else { return Ok(()) };
         let _lock = job.store.as_deref().map(descendants::lock_store).transpose()?;
-        reaper.start_program(&job);
+        reaper.start_program(&job).await;
         reaper.watch(sigchld, &timer).await;
         reaper.stop_container(&timer).await;
 
@@ -261,12 +262,17 @@ impl Reaper {
         received
     }
 
-    fn start_program(&mut self, job: &Job) {
+    async fn start_program(&mut self, job: &Job) {
         let (argv, container) = job.labelled_command();
         let Some((program, arguments)) = argv.split_first() else { return };
         let mut command = Command::new(program);
         // This can block on a network file system, so it precedes the check of the kill time.
         home::enter(&mut command);
+        if let Some(container) = &container {
+            // The previous run's reaper may have been killed, or have given up on Docker.
+            self.warning = container.stop(ready(()), WORK_TIMEOUT).await.err();
+            self.receive();
+        }
         if self.is_killing || self.kill_at <= SystemClock.now() {
             return;
         }
@@ -328,13 +334,14 @@ impl Reaper {
 
     fn kill(&mut self) {
         let children = descendants::children();
-        // Once they have been killed, the parents no longer list their children.
-        let processes = descendants::with_descendants(children.clone());
-        for child in children {
+        for &child in &children {
             descendants::signal(child, Signal::KILL);
         }
 
         if self.warning.is_none() {
+            // As the children exit, their own children pass to this process.
+            let mut processes = descendants::with_descendants(children);
+            processes.extend(descendants::with_descendants(descendants::children()));
             let known_client = if self.container.is_some() { self.program } else { None };
             self.warning = killed_client_warning(&processes, known_client);
         }

@@ -27,7 +27,7 @@ pub(super) struct HookRunner {
     /// Hooks that have exited but left processes running.
     pub(super) leftovers: Vec<RunningProgram>,
     /// A command that has been killed, and whose container Docker is still stopping. That must not use
-    /// up the time of `on_lose`.
+    /// up the time of `on_lose`, but the next run waits for it.
     pub(super) stopping_container: Option<RunningProgram>,
 }
 
@@ -153,6 +153,20 @@ impl HookRunner {
             self.stopping_container = Some(running);
         } else {
             running.kill().await;
+        }
+    }
+
+    /// Waits for the container of a command that has been killed, for as long as this node keeps its
+    /// lease. A longer wait would not delay the next leader, and the supervisor would kill the node.
+    pub(super) async fn wait_for_container(&mut self) {
+        let Some(command) = &mut self.stopping_container else { return };
+        // The loss of leadership moves the deadline to the present.
+        while self.stop_deadline.borrow_and_update().is_some_and(|by| SystemClock.now() < by) {
+            tokio::select! {
+                () = command.wait() => return,
+                () = self.starter.wait_for_kill_time() => return,
+                changed = self.stop_deadline.changed() => if changed.is_err() { return },
+            }
         }
     }
 

@@ -379,7 +379,7 @@ impl Runner {
             kill_mode: self.kill_mode,
             planned_stop_time: self.planned_stop_time,
             phase: Phase::Waiting,
-            running: None,
+            running: self.hooks.stopping_container.take(),
             pause: Duration::ZERO,
         });
     }
@@ -413,9 +413,7 @@ impl Runner {
         for running in core::mem::take(&mut self.hooks.leftovers) {
             self.hooks.stop(running, |deadlines, now| deadlines.kill_at(now, grace)).await;
         }
-        if let Some(mut command) = self.hooks.stopping_container.take() {
-            command.kill().await;
-        }
+        self.hooks.wait_for_container().await;
         if let Some(removal) = address_gone {
             removal.await;
         }

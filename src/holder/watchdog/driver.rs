@@ -90,8 +90,6 @@ pub(super) struct Driver<'a> {
     has_spared_daemons: bool,
     /// See [`Assignment::container`].
     container: Option<Container>,
-    /// Whether a SIGTERM would require asking systemd for the unit's stop timeout.
-    needs_unit_deadline: bool,
     has_reported_client: bool,
     /// The processes that have been sent SIGTERM.
     terminated: HashSet<Pid>,
@@ -144,7 +142,6 @@ impl<'a> Driver<'a> {
             unit_kills_daemons: false,
             has_spared_daemons: false,
             container: assignment.container.clone(),
-            needs_unit_deadline: assignment.container.is_some(),
             has_reported_client: false,
             terminated: HashSet::new(),
             result: None,
@@ -198,7 +195,7 @@ impl<'a> Driver<'a> {
                 self.handle(Event::Gone);
             }
             if let Some(result) = self.result.take() {
-                if let Some(container) = self.container.take() {
+                if let Some(container) = self.container.clone() {
                     addresses.remove();
                     inbox.report_stage(Stage::Stopping);
                     self.stop_container(&container, timer, inbox, statuses).await;
@@ -263,11 +260,11 @@ impl<'a> Driver<'a> {
     }
 
     /// Finds out when systemd gives up on a stop of the unit. Its SIGKILL would miss the container.
-    async fn learn_unit_deadline(&mut self, inbox: &Inbox) {
-        if !self.needs_unit_deadline || !inbox.is_terminating() {
+    async fn learn_unit_deadline(&mut self, inbox: &mut Inbox) {
+        // An earlier signal may have been a reload.
+        if self.container.is_none() || !core::mem::take(&mut inbox.has_new_termination) {
             return;
         }
-        self.needs_unit_deadline = false;
 
         let stopped_at = now();
         let question = spawn_blocking(enclosing_unit::running_stop_timeout);

@@ -41,6 +41,8 @@ pub(super) struct Inbox {
     pub(super) terminations: Terminations,
     /// Whether the watchdog itself has received SIGTERM since the last tick.
     pub(super) has_received_sigterm: bool,
+    /// Whether either has received a termination signal since this was last cleared.
+    pub(super) has_new_termination: bool,
     /// The report that the session sends, if the lock is a service.
     pub(super) published: Option<watch::Sender<CandidateReport>>,
     /// The report to publish next, unless the command is stopping.
@@ -64,6 +66,7 @@ impl Inbox {
             relayed: Vec::new(),
             terminations: Terminations::default(),
             has_received_sigterm: false,
+            has_new_termination: false,
             published: None,
             next_report: None,
             address_state: AddressState::Pending,
@@ -103,6 +106,7 @@ impl Inbox {
                 if self.is_job { received.identify_sender(getpid()) } else { Sender::Outside };
             if !self.terminations.is_from_job(sender, now()) {
                 self.terminations.record(received.signal as i32, sender, now());
+                self.has_new_termination = true;
                 self.has_received_sigterm |= received.signal == Signal::SIGTERM;
             }
         }
@@ -148,6 +152,7 @@ impl Inbox {
                 ToWatchdog::Report(report) => self.next_report = Some(report),
                 ToWatchdog::Terminating { number, sender } => {
                     self.terminations.record(number, sender, now());
+                    self.has_new_termination = true;
                 }
                 ToWatchdog::Signal { number, broadcast: is_broadcast, sender } => {
                     self.relayed.push(RelayedSignal { number, is_broadcast, sender });

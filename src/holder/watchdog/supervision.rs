@@ -300,7 +300,7 @@ impl Supervision {
                 self.on_signal(now, signal, is_broadcast, is_in_group);
             }
             Event::UnitTerminated => self.is_unit_terminated = true,
-            Event::UnitDeadline(at) => self.unit_deadline = at,
+            Event::UnitDeadline(at) => self.unit_deadline = self.unit_deadline.min(at),
             Event::Orphaned { has_protected } => self.on_orphaned(now, has_protected),
             Event::Exited(status) => self.on_exit(now, status),
             Event::Interrupted => {

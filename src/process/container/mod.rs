@@ -117,7 +117,9 @@ impl Container {
         let mut has_terminated = false;
         loop {
             let is_starting = uptime() < self.labelled_at + STARTUP_PERIOD;
-            let list = ["ps", "--all", "--filter", &self.filter, "--format", "{{.State}} {{.ID}}"];
+            // Without `--rm`, the exited containers of earlier runs could overflow the pipe.
+            let list =
+                ["ps", "--last=10", "--filter", &self.filter, "--format", "{{.State}} {{.ID}}"];
             let Some(containers) = self.docker(&list).await else {
                 if is_starting || answered_at.elapsed() >= RESTART_TIMEOUT {
                     return is_starting;

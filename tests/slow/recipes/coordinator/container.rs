@@ -18,6 +18,7 @@ const LOG: &str = "/var/node.log";
 /// Saves for two seconds after SIGTERM, and then hangs, so that only Docker can stop it.
 const PROGRAM: &str = r#"
 trap 'sleep 2; echo myapp saved' TERM
+trap : HUP
 echo "myapp started: $VERSION"
 while :; do sleep 600 & wait; done
 "#;
@@ -123,8 +124,11 @@ fn containers_never_overlap() {
 
     // A network cut.
     let leader = wait_settled(&site);
+    let read_pid = || site.machines[leader].run("systemctl show -P MainPID ringrift-p2p");
+    let supervisor = read_pid();
     site.bridge.set_forwarding(leader, false);
     assert_moves_from(&site, leader);
+    assert_eq!(read_pid(), supervisor, "the wait for Docker has got the node killed");
     site.bridge.set_forwarding(leader, true);
 
     // A crash of the node.
@@ -196,8 +200,8 @@ fn lock_leaves_no_container_however_it_ends() {
         (format!("kill -KILL {main_pid}"), false),
         (format!("pkill -KILL -P {main_pid} leader-work"), false),
         ("pkill -KILL -x docker".to_owned(), true),
-        // The program hangs after its save, so the stop would time out.
-        ("systemctl stop holder".to_owned(), true),
+        // A reload must not count as the stop. The program hangs after its save, so that would time out.
+        (format!("kill -HUP {main_pid}; sleep 1; systemctl stop holder"), true),
     ] {
         machine.run(&format!(
             "rm -f {LOG}
