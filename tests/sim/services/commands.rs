@@ -181,7 +181,7 @@ impl Operator {
         Ok(())
     }
 
-    /// docs/hooks.md, "Restart, stop and start the work": the exit statuses of `restart` and `start`.
+    /// docs/reference/leader-work.md, "The `work` commands": the exit statuses of `restart` and `start`.
     fn is_true_of_run(
         &self,
         site: &Site,

@@ -30,7 +30,7 @@ const MIN_RECOVERY_TIME: Nanos = 30 * SECOND;
 const MIN_HOLD_DOWN: Nanos = 30 * SECOND;
 const PENALTY: Nanos = 600 * SECOND;
 
-/// docs/hooks.md: a program without a check must run for 10 s, by a clock that may be fast.
+/// docs/reference/leader-work.md: a program without a check must run for 10 s, by a clock that may be fast.
 const SETTLING_TIME: Nanos = 9_900 * MS;
 
 #[derive(Clone, Copy, Debug)]
