@@ -5,11 +5,6 @@ use support::harness::needs;
 use support::systemd::machine::{Machine, Pair};
 use support::wait_for;
 
-/// Installs a job that counts its runs.
-fn install_job(machine: &Machine, job: &str) {
-    machine.install(job, &format!("echo >>/tmp/{job}.runs"));
-}
-
 fn run_count(machine: &Machine, job: &str) -> usize {
     let count = machine.run(&format!("cat /tmp/{job}.runs 2>/dev/null | wc -l"));
     count.parse().unwrap()
