@@ -1369,13 +1369,10 @@
         $("remedies").append(el("li", {}, ...codeIn(remedy)));
       }
     } else {
-      const verb = isDrained ? "resume" : "drain";
-      about.replaceChildren(
-        ...commandsIn(
-          `Only voters have buttons. To ${verb} this node, run \`sudo ringrift-p2p ${verb}\` on ` +
-            "its machine."
-        )
-      );
+      const advice = isDrained
+        ? "To resume this node, run `sudo ringrift-p2p resume` on its machine."
+        : "To drain this node, run `sudo ringrift-p2p drain` on its machine.";
+      about.replaceChildren(...commandsIn(`Only voters have buttons. ${advice}`));
     }
     $("buttons").replaceChildren(...parts);
   }
