@@ -297,7 +297,7 @@ fn replay(invocations: &[Once], has_within: bool, failovers: &[usize]) -> Vec<Ve
 #[test]
 fn no_run_of_the_plain_window_is_lost() {
     let mut repeats_avoided = 0;
-    for seed in 0..2_000 {
+    for seed in 0..3_000 {
         let mut rng = Rng::new(seed);
         let invocations = draw_schedule(&mut rng);
         let failovers = [0; 3].map(|_| rng.below(invocations.len() as u64) as usize);
