@@ -7,6 +7,7 @@ use std::fs;
 
 use crate::config::SERVICE_USER;
 use crate::install::quoting::{join_arguments, split_arguments};
+use crate::process::container::command_line::AttachedRun;
 use crate::system::unit_file;
 use crate::terminal::text::shell_quoted;
 
@@ -47,6 +48,12 @@ SystemCallFilter=@system-service
 
 const ROOT_SETTINGS: &str =
     "CapabilityBoundingSet=CAP_CHOWN CAP_DAC_OVERRIDE CAP_DAC_READ_SEARCH CAP_FOWNER CAP_FSETID\n";
+
+const AFTER_DOCKER: &str = "\
+[Unit]
+# At a shutdown, Docker would otherwise interrupt the container's save with a second SIGTERM.
+After=docker.service
+";
 
 /// The command that the service runs on the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,6 +106,9 @@ impl DropIn {
                 text += ROOT_SETTINGS;
             }
         }
+        if AttachedRun::parse(&self.command).is_some() {
+            text += AFTER_DOCKER;
+        }
         Some(text)
     }
 
@@ -130,6 +140,18 @@ mod tests {
         let text = drop_in().render("ExecStart=/opt/ringrift-p2p run --node run\n").unwrap();
         assert!(text.contains("\nExecStart=/opt/ringrift-p2p exec --node run -- \"/opt/my app\" "));
         assert_eq!(DropIn::parse(&text), Some(drop_in()));
+    }
+
+    #[test]
+    fn only_a_container_orders_the_node_after_docker() {
+        let unit = "ExecStart=/usr/bin/ringrift-p2p run\n";
+        let command = ["/usr/bin/docker", "run", "app"].map(str::to_owned).to_vec();
+        let container = DropIn { command, ..drop_in() };
+
+        let text = container.render(unit).unwrap();
+        assert!(text.ends_with("After=docker.service\n"), "{text}");
+        assert_eq!(DropIn::parse(&text), Some(container));
+        assert!(!drop_in().render(unit).unwrap().contains("docker"));
     }
 
     #[test]
