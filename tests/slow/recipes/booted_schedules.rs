@@ -33,6 +33,18 @@ timer() {
 missed() { install -D /dev/null $1; touch -d '3 days ago' $1; }
 "#;
 
+/// Starts what a boot would. The test bed has no logind, so the user's manager runs without a session.
+const START_SCHEDULERS: &str = r"
+systemctl start system.timer monotonic.timer
+install -d -m 700 -o admin /run/admin
+mkdir -p /run/systemd/system/user@.service.d
+printf '[Service]\nPAMName=\nEnvironment=XDG_RUNTIME_DIR=/run/admin\n' >/run/systemd/system/user@.service.d/test.conf
+systemctl daemon-reload
+systemctl start --job-mode=ignore-dependencies user@$(id -u admin)
+anacron -d -n cron.daily
+touch /var/tmp/daily.ended
+";
+
 fn prepare(site: &Site) {
     let slot = site.machines[0].run("date -u -d '-1 hour' '+%T UTC'");
     for machine in &site.machines {
@@ -111,22 +123,15 @@ fn machine_that_boots_late_skips_what_anacron_and_timers_have_run() {
          chown -R admin /home/admin; rm -f /var/spool/anacron/*
          systemctl daemon-reload"
     ));
-    let start = "systemctl start system.timer monotonic.timer
-                 install -d -m 700 -o admin /run/admin; mkdir -p /run/systemd/system/user@.service.d
-                 printf '[Service]\\nPAMName=\\nEnvironment=XDG_RUNTIME_DIR=/run/admin\\n' \
-                     >/run/systemd/system/user@.service.d/test.conf
-                 systemctl daemon-reload; systemctl start user@$(id -u admin)
-                 anacron -d -n cron.daily; touch /var/tmp/daily.ended";
-
     site.machines[1].power_off();
-    site.machines[0].run(start);
+    site.machines[0].run(START_SCHEDULERS);
     for job in ["system", "monotonic", "user"] {
         wait_ended(&site.machines[0], job);
     }
     site.machines[0].run(LATE);
     site.machines[1].power_on();
     site.machines[1].wait_until("ringrift-p2p leader");
-    site.machines[1].run(start);
+    site.machines[1].run(START_SCHEDULERS);
 
     for (job, late_runs) in [("daily", "0"), ("system", "0"), ("user", "0"), ("monotonic", "1")] {
         assert_eq!(runs(&site, job), ["1", late_runs], "{job}");
