@@ -11,7 +11,7 @@
 //!
 //! 1. At the kill time, or when the socket closes, the reaper kills all its descendants.
 //! 2. It exits only when none is left, and holds the lock of [`descendants::lock_store`] until
-//!    then. If the leader's command has a [container](super::container), it stops that first.
+//!    then. If the leader's command has a container, it stops that first.
 //! 3. The program does not inherit the node's raised priority or its protection from the OOM
 //!    killer.
 //! 4. `pkill` with one of the node's names does not match the reaper: its name and arguments
