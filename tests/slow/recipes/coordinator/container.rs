@@ -71,6 +71,16 @@ pub(in crate::recipes) fn follow_recipe() -> Site {
     site
 }
 
+/// Boots one machine with Docker and the recipe's account, but without a node.
+fn single_machine() -> Site {
+    let site = Site::boot(1);
+    let machine = &site.machines[0];
+    machine.install("myapp", PROGRAM);
+    start_docker(machine);
+    machine.paste(&recipe_block("useradd"));
+    site
+}
+
 /// Looks for the program from outside the machine, which may be shutting down.
 fn is_running(site: &Site, index: usize) -> bool {
     site.nets[index].pids().into_iter().any(|pid| {
@@ -189,10 +199,8 @@ fn procedures_apply_to_a_container() {
 fn lock_leaves_no_container_however_it_ends() {
     const LOCK: &str =
         "ringrift-p2p lock web --grace 4s -- docker run --name web --network host myapp:1";
-    let site = Site::boot(1);
+    let site = single_machine();
     let machine = &site.machines[0];
-    machine.install("myapp", PROGRAM);
-    start_docker(machine);
     site.create_cluster("", "");
 
     let main_pid = "$(systemctl show -P MainPID holder)";
@@ -215,4 +223,40 @@ fn lock_leaves_no_container_however_it_ends() {
         assert!(log.contains("myapp saved") || !is_graceful, "{stop}: {log}");
         machine.wait_until("! systemctl cat holder");
     }
+}
+
+#[test(part = "docker")]
+fn hung_daemon_does_not_delay_on_lose() {
+    const HOOK: &str = "hooks: {on_lose: [touch, /tmp/lost]}";
+    const DAEMON: &str = "$(systemctl show -P MainPID docker)";
+    let site = single_machine();
+    let machine = &site.machines[0];
+    site.create_cluster(&setup_arguments(), HOOK);
+
+    for stop in ["ringrift-p2p work stop", "kill -KILL $(curl -s localhost:8770/status | jq .pid)"]
+    {
+        machine.wait_until("ringrift-p2p work start");
+        wait_for("the container", || is_running(&site, 0).then_some(()));
+        let id = machine.run("docker ps --quiet");
+        machine.run(&format!("rm -f /tmp/lost; kill -STOP {DAEMON}; {stop}"));
+
+        machine.wait_until("test -e /tmp/lost");
+        machine.wait_until("journalctl -u ringrift-p2p | grep 'Docker has not confirmed'");
+        assert!(is_running(&site, 0), "the daemon should still hang");
+        machine.run(&format!("kill -CONT {DAEMON}"));
+        machine.wait_until(&format!("! docker ps --quiet | grep {id}"));
+    }
+}
+
+#[test(part = "docker")]
+fn next_run_waits_for_the_container_of_a_killed_reaper() {
+    let site = single_machine();
+    let machine = &site.machines[0];
+    site.create_cluster(&setup_arguments().replace("--name coordinator", ""), "");
+    wait_for("the container", || is_running(&site, 0).then_some(()));
+
+    let first = machine.run("docker ps --quiet");
+    machine.run("pkill -KILL -x leader-work");
+    machine.wait_until(&format!("docker ps --quiet | grep -v {first}"));
+    assert!(!machine.run("docker ps --quiet").contains(&first));
 }
