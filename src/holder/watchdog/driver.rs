@@ -306,6 +306,9 @@ impl<'a> Driver<'a> {
 
     async fn on_exit(&mut self, status: u8, inbox: &mut Inbox) {
         self.handle(Event::Exited(status));
+        if let Some(container) = &mut self.container {
+            container.record_client_exit(status);
+        }
 
         let is_job = self.config.job.is_some();
         let mut is_due_to_shutdown = false;

@@ -28,7 +28,8 @@ pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for leader work, whose supervisor would soon kill the node. Any kill gets this long.
 pub(crate) const WORK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long to retry a daemon that refuses. It may be restarting while its containers keep running.
+/// How long to retry a daemon that refuses, unless the client has lost it too. Its containers have
+/// normally stopped with it.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// If the daemon refuses so soon after the command's start, it has refused the command too.
@@ -36,8 +37,16 @@ const STARTUP_PERIOD: Duration = Duration::from_secs(2);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Kills the container whenever the daemon answers again. `$0` is the filter, and `$@` the client.
-const DEFERRED_KILL: &str = r#""$@" kill $("$@" ps --quiet --filter "$0")"#;
+/// The status with which the client exits if it loses the daemon, or cannot start the container.
+const CLIENT_FAILURE: u8 = 125;
+
+/// Kills the container if the daemon answers again within an hour. `$0` is the filter, and `$@` the
+/// client.
+const DEFERRED_KILL: &str = r#"
+for second in $(seq 3600); do
+    ids=$("$@" ps --quiet --filter "$0") && exec "$@" kill $ids
+    sleep 1
+done"#;
 
 /// The container that a command starts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,6 +57,9 @@ pub struct Container {
     filter: String,
     /// When the command was about to start, on the boot clock.
     labelled_at: Duration,
+    /// Whether the client has exited without learning that the container has stopped. With
+    /// `live-restore`, a container outlives its daemon.
+    has_lost_daemon: bool,
 }
 
 /// How a container is asked to stop.
@@ -65,7 +77,12 @@ impl Container {
         // Unlike a name or an ID file, a label cannot collide with the user's own options.
         let filter = format!("label=ringrift.owner={owner}");
         command.insert(run.options_start, format!("--{filter}").into());
-        Some(Self { client: command[..run.client_length].to_vec(), filter, labelled_at: uptime() })
+        Some(Self {
+            client: command[..run.client_length].to_vec(),
+            filter,
+            labelled_at: uptime(),
+            has_lost_daemon: false,
+        })
     }
 
     /// Like [`Self::label`], for the leader's command. The label is the same in every term, so that a
@@ -76,6 +93,10 @@ impl Container {
         data_dir: &Path,
     ) -> Option<Self> {
         Self::label(command, &format!("{node}:{}", data_dir.display()))
+    }
+
+    pub(crate) const fn record_client_exit(&mut self, status: u8) {
+        self.has_lost_daemon = status == CLIENT_FAILURE;
     }
 
     /// Stops the container if it still runs: with SIGTERM, and with SIGKILL once `grace_period`
@@ -121,8 +142,11 @@ impl Container {
             let list =
                 ["ps", "--last=10", "--filter", &self.filter, "--format", "{{.State}} {{.ID}}"];
             let Some(containers) = self.docker(&list).await else {
-                if is_starting || answered_at.elapsed() >= RESTART_TIMEOUT {
-                    return is_starting;
+                if is_starting {
+                    return true;
+                }
+                if !self.has_lost_daemon && answered_at.elapsed() >= RESTART_TIMEOUT {
+                    return false;
                 }
                 sleep(RETRY_INTERVAL).await;
                 continue;

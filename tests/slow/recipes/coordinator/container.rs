@@ -260,3 +260,24 @@ fn next_run_waits_for_the_container_of_a_killed_reaper() {
     machine.wait_until(&format!("docker ps --quiet | grep -v {first}"));
     assert!(!machine.run("docker ps --quiet").contains(&first));
 }
+
+#[test(part = "docker")]
+fn lock_waits_for_a_container_that_outlives_its_daemon() {
+    let site = single_machine();
+    let machine = &site.machines[0];
+    site.create_cluster("", "");
+    machine.run(
+        r#"sed -i 's/"bridge"/"live-restore": true, &/' /etc/docker/daemon.json
+           systemctl restart docker
+           systemd-run ringrift-p2p lock web -- docker run --network host myapp:1"#,
+    );
+    wait_for("the container", || is_running(&site, 0).then_some(()));
+
+    // This is longer than a lock waits for a daemon that has stopped its containers.
+    machine.run("sleep 2; systemctl stop docker.socket docker");
+    machine.assert_fails("ringrift-p2p lock -w 8s web -- true", "cannot acquire");
+    assert!(is_running(&site, 0));
+
+    machine.run("systemctl start docker; ringrift-p2p lock web -- true");
+    assert!(!is_running(&site, 0));
+}
