@@ -16,6 +16,7 @@ use crate::exit::{Exit, Failure};
 use crate::node_client::admin::refused;
 use crate::node_client::{HttpError, failure};
 use crate::process::descendants::exit_code;
+use crate::system::syslog;
 use crate::telemetry::log_queue::write_before_exit;
 use crate::terminal::text::sanitize;
 
@@ -144,11 +145,12 @@ pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, 
     // A unit that fails for another machine's run must say why, but cron should send only one mail.
     let explains_failure = status != 0 && !is_stderr_mailed();
     if response.same_slot {
-        // The slot is inferred, so the journal records this skip too.
-        if !is_stderr_mailed() {
-            note(&format!(
-                "{message}, for the same slot of its schedule; use --force to run it again"
-            ));
+        // The slot is inferred, so this skip leaves a trace even under cron.
+        message += ", for the same slot of its schedule; use --force to run it again";
+        if is_stderr_mailed() {
+            let _no_logger = syslog::info(&message);
+        } else {
+            note(&message);
         }
     } else if response.repeated {
         let within = format_duration(within);

@@ -12,6 +12,7 @@ pub(crate) mod query;
 pub(crate) mod schedule;
 pub mod scheduling;
 pub(crate) mod shutdown;
+pub(crate) mod syslog;
 pub mod systemd;
 pub(crate) mod timestamp;
 pub(crate) mod unit_file;

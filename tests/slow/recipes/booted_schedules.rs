@@ -104,6 +104,7 @@ fn late_cron_line_is_skipped_without_mail_unless_it_has_no_slot() {
         assert_eq!(runs(&site, job), ["1", late_runs], "{job}");
         assert_eq!(site.machines[1].run(&format!("cat /var/tmp/{job}.mail")), "");
     }
+    site.machines[1].wait_until("journalctl -t ringrift-p2p | grep 'skipped job plain.*same slot'");
 }
 
 #[test(part = "recipes")]
