@@ -76,12 +76,12 @@ fn daily_job_is_overdue_after_three_days_until_it_is_forgotten() {
         }
     }
 
-    machine.wait_for_problem("job_overdue", true);
-    let status = machine.run("$P status").1.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(
-        status.contains("at least every 1 d") && status.contains("jobs forget backup"),
-        "{status}"
-    );
+    // The summary may still show one of those runs in progress, which looks like a hung one.
+    let status = wait_for("the warning about the stopped job", || {
+        let status = machine.run("$P status").1.split_whitespace().collect::<Vec<_>>().join(" ");
+        status.contains("at least every 1 d").then_some(status)
+    });
+    assert!(status.contains("jobs forget backup"), "{status}");
     assert!(machine.run("$P jobs").1.contains(", overdue"));
     let metrics = machine.run("curl -s localhost:8770/metrics").1;
     assert!(
