@@ -95,7 +95,8 @@ fn open(cluster: &Cluster, browser: &Browser, node: usize) {
 fn start_three(mut cluster: Cluster, work: &[&str]) -> (Cluster, Browser, usize) {
     needs(&["chromium-headless-shell", "curl"]);
     for node in THREE {
-        let options = Node::named(NAMES[node]).exec(work);
+        // If `Cluster::kill` hit a supervisor instead, the node would still respond while it stopped.
+        let options = Node::named(NAMES[node]).exec(work).without_supervisor();
         cluster.start_with(node, cluster.command_of(node, options));
     }
     let (leader, _) = cluster.wait_agreed(&THREE);
