@@ -49,7 +49,7 @@ use crate::install;
 use crate::install::setup::keygen;
 use crate::process::descendants::REAPER;
 use crate::process::reaper;
-use crate::telemetry::log_queue::write_before_exit;
+use crate::telemetry::log_queue::write_with_timeout;
 use crate::terminal::{print, text};
 
 /// The command-line arguments.
@@ -259,7 +259,7 @@ fn exit_with(result: Result<Exit, Failure>) -> Exit {
             // several lines has its own layout, and may set commands apart without backticks.
             let should_wrap = io::stderr().is_terminal() && !message.contains('\n');
             let message = if should_wrap { text::wrap(&message, 0) } else { message };
-            write_before_exit(&format!("{message}\n"));
+            write_with_timeout(&format!("{message}\n"));
             failure.exit
         }
     }

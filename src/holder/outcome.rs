@@ -17,7 +17,7 @@ use crate::node_client::admin::refused;
 use crate::node_client::{HttpError, failure};
 use crate::process::descendants::exit_code;
 use crate::system::syslog;
-use crate::telemetry::log_queue::write_before_exit;
+use crate::telemetry::log_queue::write_with_timeout;
 use crate::terminal::text::sanitize;
 
 /// With a longer deduplication window, a manual run may well cover the next scheduled one.
@@ -199,7 +199,7 @@ pub(super) fn request_failure(config: &Config, error: RequestError) -> Failure {
 }
 
 pub(super) fn note(text: &str) {
-    write_before_exit(&format!("{text}\n"));
+    write_with_timeout(&format!("{text}\n"));
 }
 
 /// Returns whether cron may mail standard error, which is neither a terminal nor the journal.

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::outcome::is_stderr_mailed;
 use crate::node_client::{NodeUrl, get_with_timeout, parse};
-use crate::telemetry::log_queue::write_before_exit;
+use crate::telemetry::log_queue::write_with_timeout;
 
 /// Any stall may raise the lease this far for a minute, which is no reason to change a TTL.
 const MAX_TRANSIENT_LEASE: Duration = Duration::from_millis(2_800);
@@ -34,7 +34,7 @@ pub(super) async fn warn(config: &Config) -> ! {
         && lease > MAX_TRANSIENT_LEASE
         && ttl <= lease + stopping_time(config, ttl)
     {
-        write_before_exit(&format!(
+        write_with_timeout(&format!(
             "warning: with a TTL of {}, {} cannot outlast the leader's lease of {}, so losing the \
              leader's machine interrupts it; raise or omit --ttl to avoid that\n",
             format_duration(ttl),

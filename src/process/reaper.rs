@@ -44,7 +44,7 @@ use super::{home, signals};
 use crate::config::KillMode;
 use crate::system::clock::{Clock as _, SystemClock, Timer, sleep_duration};
 use crate::system::json_lines::{LineReader, to_line};
-use crate::telemetry::log_queue::write_before_exit;
+use crate::telemetry::log_queue::write_with_timeout;
 
 /// How often to check on killed children. SIGCHLD usually arrives sooner.
 const KILL_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -201,7 +201,7 @@ pub fn run() -> io::Result<()> {
         if job.store.is_some()
             && let Some(warning) = reaper.warning
         {
-            write_before_exit(&format!("warning: {warning}\n"));
+            write_with_timeout(&format!("warning: {warning}\n"));
         }
         Ok(())
     })

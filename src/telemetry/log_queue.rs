@@ -74,9 +74,9 @@ impl LogQueue {
     }
 }
 
-/// Writes a process's final message to standard error, with a timeout. A full pipe that nobody
-/// reads must not keep the process from exiting, because its supervisor is waiting for that.
-pub fn write_before_exit(text: &str) {
+/// Writes a single message to standard error. A full pipe that nobody reads must not hold up the
+/// process for long, because its supervisor is waiting for it.
+pub fn write_with_timeout(text: &str) {
     if let Ok(queue) = LogQueue::spawn(io::stderr()) {
         let _infallible = (&*queue).write_all(text.as_bytes());
         drop(FlushGuard(queue));

@@ -22,7 +22,7 @@ use crate::install;
 use crate::process::container::command_line::{AttachedRun, RestartConflict};
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::system::schedule::find_slot;
-use crate::telemetry::log_queue::write_before_exit;
+use crate::telemetry::log_queue::write_with_timeout;
 
 /// The longest window that the job history can store.
 const MAX_WINDOW: Duration = Duration::from_millis(u32::MAX as u64);
@@ -277,7 +277,7 @@ impl JobArgs {
             if is_refused {
                 return Err(Failure::usage(format!("cannot run the command: {explanation}")));
             }
-            write_before_exit(&format!("warning: {explanation}\n"));
+            write_with_timeout(&format!("warning: {explanation}\n"));
         }
 
         Ok(Config {
@@ -317,7 +317,7 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
     let config = Config { rank: args.rank, service, ..args.job.config()? };
     config.validate().map_err(Failure::usage)?;
     for warning in args.service.warnings(&config.node) {
-        write_before_exit(&format!("warning: {warning}\n"));
+        write_with_timeout(&format!("warning: {warning}\n"));
     }
 
     if args.install {
@@ -344,7 +344,7 @@ pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
 /// Limits `--within` to what the job history can store.
 fn cap_window(within: Duration) -> Duration {
     if within > MAX_WINDOW {
-        write_before_exit(&format!(
+        write_with_timeout(&format!(
             "warning: --within is capped at {}, instead of {}\n",
             format_duration(MAX_WINDOW),
             format_duration(within)

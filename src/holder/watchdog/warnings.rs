@@ -5,7 +5,7 @@ use ringrift_proto::locks::MAX_TTL;
 use ringrift_proto::time::format_duration;
 use std::thread::{self, JoinHandle};
 
-use crate::telemetry::log_queue::write_before_exit;
+use crate::telemetry::log_queue::write_with_timeout;
 
 /// Prints from other threads, so that a full pipe or a paused terminal never delays a deadline.
 #[derive(Default)]
@@ -17,7 +17,7 @@ pub(super) struct Warnings {
 impl Warnings {
     pub(super) fn print(&mut self, text: String) {
         let spawned = thread::Builder::new().spawn(move || {
-            write_before_exit(&format!("warning: {}\n", text.replace(char::is_control, " ")));
+            write_with_timeout(&format!("warning: {}\n", text.replace(char::is_control, " ")));
         });
         if let Ok(thread) = spawned {
             self.threads.push(thread);
