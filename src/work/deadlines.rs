@@ -7,6 +7,9 @@ use ringrift_proto::time::Instant;
 /// handover.
 const MAX_PLANNED_RESERVE: Duration = Duration::from_secs(1);
 
+/// The stop deadline once this node is no longer the leader, which leaves no time for anything.
+pub(super) const LEADERSHIP_LOST: Instant = Instant::ZERO;
+
 /// The times by which all work must be gone.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadlines {

@@ -8,7 +8,7 @@ use ringrift_proto::time::Instant;
 use tokio::sync::{Notify, watch};
 use tracing::{info, warn};
 
-use super::deadlines::Deadlines;
+use super::deadlines::{Deadlines, LEADERSHIP_LOST};
 use super::running::{RunningProgram, Starter};
 use crate::config::KillMode;
 use crate::process::reaper::Job;
@@ -160,8 +160,8 @@ impl HookRunner {
     /// lease. A longer wait would not delay the next leader, and the supervisor would kill the node.
     pub(super) async fn wait_for_container(&mut self) {
         let Some(command) = &mut self.stopping_container else { return };
-        // The loss of leadership moves the deadline to the present.
-        while self.stop_deadline.borrow_and_update().is_some_and(|by| SystemClock.now() < by) {
+        // The stop deadline may have passed during the kill. That is no reason to hand over sooner.
+        while self.stop_deadline.borrow_and_update().is_some_and(|by| by != LEADERSHIP_LOST) {
             tokio::select! {
                 () = command.wait() => return,
                 () = self.starter.wait_for_kill_time() => return,

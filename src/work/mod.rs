@@ -401,7 +401,7 @@ impl Work {
             *by = now;
             *act_at = now + KILL_TIMEOUT;
             *after = AfterStop::Nothing;
-            self.runner.stop_deadline.send_replace(Some(now));
+            self.runner.stop_deadline.send_replace(Some(deadlines::LEADERSHIP_LOST));
         }
     }
 

@@ -191,7 +191,7 @@ fn new_term_waits_for_previous_work() {
     let mut harness = harness();
     harness.work.on_gained(7, Some(at(60_000)));
     harness.work.on_lost(at(5), LossCause::LeaseExpired);
-    assert_eq!(harness.stop_deadline(), Some(at(5)), "the work is killed immediately");
+    assert_eq!(harness.stop_deadline(), Some(Instant::ZERO), "the work is killed immediately");
     harness.work.on_gained(8, Some(at(60_000)));
     assert_eq!(harness.take_requests(), [("gain", 7), ("end", 7)]);
     harness.work.on_report(Instant::ZERO, RunnerReport::Stopped { term: 7 });

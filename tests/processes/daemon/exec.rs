@@ -1,6 +1,8 @@
 //! Tests that `exec` runs the command on at most one node at a time.
 
 use rustix::process::{Pid, Signal, kill_process};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -9,6 +11,7 @@ use support::cluster::{Cluster, Timing, on_loopback};
 use support::documents::{Markdown, all_blocks};
 use support::harness::needs_root;
 use support::journal::{Journal, TICKER};
+use support::node::Node;
 use support::process::Process;
 use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
@@ -172,6 +175,37 @@ fn exit_status_is_propagated() {
     }
 }
 
+/// A client whose container is a file. It ignores SIGTERM, and its daemon is slow to kill it.
+const DOCKER: &str = r#"#!/bin/sh
+case $1 in
+    run) trap '' TERM; echo "${2#--}" >container; echo started >>log; exec sleep 600 ;;
+    ps) ! grep -qsF "$4" container || echo running 1234 ;;
+    kill) sleep 0.3; rm container; echo stopped >>log ;;
+esac
+"#;
+
+#[test]
+fn handover_waits_for_a_container_after_the_stop_deadline() {
+    let mut cluster = three_voters();
+    let dir = cluster.dir.path().to_owned();
+    // This leaves so little time for the kill that the deadline passes meanwhile.
+    cluster.config.append("hooks.grace: 10ms\n");
+    fs::write(dir.join("docker"), DOCKER).unwrap();
+    fs::set_permissions(dir.join("docker"), Permissions::from_mode(0o755)).unwrap();
+    for node in ALL {
+        let options = Node::named(NAMES[node]).exec(&["./docker", "run", "app"]);
+        cluster.start_with(node, cluster.command_of(node, options));
+    }
+    let log = || fs::read_to_string(dir.join("log")).unwrap_or_default();
+
+    for starts in 1..=3 {
+        let (leader, _) = cluster.wait_agreed(&ALL);
+        wait_for("the container", || (log().matches("started").count() == starts).then_some(()));
+        assert_eq!(log(), vec!["started\n"; starts].join("stopped\n"));
+        cluster.step_down(leader);
+    }
+}
+
 /// With an automatic lease, the grace period is 1 s when leadership is lost and 15 s when it is
 /// transferred.
 #[test]
@@ -234,10 +268,10 @@ fn hooks_guide_examples_work() {
     let dir = cluster.dir.path().to_owned();
     let worker = format!("#!/bin/sh\ntest \"$1\" = --all-queues || exit 1\n{TICKER}\n");
     let worker_path = dir.join("myapp");
-    std::fs::write(&worker_path, worker).expect("write the worker script");
-    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-    std::fs::set_permissions(&worker_path, mode).expect("set permissions");
-    std::fs::copy(cluster.config.path(), dir.join("distributed_hosts.yaml"))
+    fs::write(&worker_path, worker).expect("write the worker script");
+    let mode = Permissions::from_mode(0o755);
+    fs::set_permissions(&worker_path, mode).expect("set permissions");
+    fs::copy(cluster.config.path(), dir.join("distributed_hosts.yaml"))
         .expect("copy the configuration");
     let [example] = all_blocks("docs/hooks.md", "sh");
     for node in ALL {
@@ -305,7 +339,7 @@ fn command_inherits_neither_priority_nor_oom_score() {
         command.current_dir(cluster.dir.path());
         cluster.start_with(node, command);
     }
-    let read = || std::fs::read_to_string(cluster.dir.path().join("limits")).ok();
+    let read = || fs::read_to_string(cluster.dir.path().join("limits")).ok();
     assert_eq!(wait_for("the command's output", read), "0\n0\n");
 }
 
