@@ -9,7 +9,8 @@ use crate::install::setup::service::property;
 use crate::system::unit_file;
 
 /// The settings whose assignments add to the earlier ones.
-const LISTS: [&str; 7] = [
+const LISTS: [&str; 8] = [
+    "After",
     "ReadWritePaths",
     "Environment",
     "UnsetEnvironment",
@@ -100,10 +101,11 @@ mod tests {
 
     #[test]
     fn only_a_different_value_overrides() {
-        let other = "Environment=B=2\nProtectHome=no\nMemoryMax=1G\nUser=bob\n";
+        let other = "After=data.mount\nEnvironment=B=2\nProtectHome=no\nMemoryMax=1G\nUser=bob\n";
         let settings = Settings {
             unit: "User=ringrift-p2p\nProtectHome=yes\nGroup=ringrift-p2p\n".to_owned(),
-            ours: "User=ann\nProtectHome=no\nGroup=\nEnvironment=A=1\n".to_owned(),
+            ours: "After=docker.service\nUser=ann\nProtectHome=no\nGroup=\nEnvironment=A=1\n"
+                .to_owned(),
             others: vec![("override.conf".into(), other.to_owned())],
         };
         assert_eq!(settings.overrides(), [("User", Path::new("override.conf"))]);
