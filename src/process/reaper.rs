@@ -270,7 +270,9 @@ impl Reaper {
         home::enter(&mut command);
         if let Some(container) = &container {
             // The previous run's reaper may have been killed, or have given up on Docker.
-            self.warning = container.stop(ready(()), WORK_TIMEOUT).await.err();
+            if let Err(warning) = container.stop(ready(()), WORK_TIMEOUT).await {
+                write_with_timeout(&format!("warning: {warning}\n"));
+            }
             self.receive();
         }
         if self.is_killing || self.kill_at <= SystemClock.now() {
