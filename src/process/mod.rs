@@ -10,6 +10,7 @@
 //! | `container/` | stops the container of a `docker run` whose client is gone |
 //! | `home.rs` | starts a program in the home directory of the node's user |
 //! | `signals.rs` | lets a node and its reapers survive the signals that are meant for a program |
+//! | `spawn.rs` | starts a program with another signal mask than its parent's |
 //! | `timed_command/` | runs a short command with a time limit |
 //! | `health_check.rs` | runs the health check of a node or of a service |
 //! | `virtual_ip/` | the virtual IP of the leader or of a lock |
@@ -20,6 +21,7 @@ pub mod health_check;
 mod home;
 pub mod reaper;
 pub mod signals;
+pub(crate) mod spawn;
 pub mod timed_command;
 pub mod virtual_ip;
 

@@ -1,18 +1,18 @@
 //! Starts a command with the standard input, signal mask and environment that `lock` was given.
 
 use nix::errno::Errno;
-use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawnp};
+use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags};
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::Pid;
-use std::ffi::{CString, OsString};
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::fd::RawFd;
-use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
 use super::{Assignment, Ending, not_started};
 use crate::config::programs::locate;
+use crate::process;
 
 /// How many bytes of a file are read to tell a script from a binary.
 const HEADER_LENGTH: u64 = 128;
@@ -112,12 +112,5 @@ fn start(
         PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF,
     )?;
 
-    let argv = c_strings(argv)?;
-    let environment = c_strings(environment)?;
-    let program = argv.first().ok_or(Errno::ENOENT)?;
-    posix_spawnp(program, &actions, &attributes, &argv, &environment)
-}
-
-fn c_strings(argv: &[OsString]) -> Result<Vec<CString>, Errno> {
-    argv.iter().map(|arg| CString::new(arg.clone().into_vec()).map_err(|_| Errno::EINVAL)).collect()
+    process::spawn::spawn(argv, environment, &actions, &attributes)
 }

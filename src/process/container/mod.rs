@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use self::command_line::{AttachedRun, is_docker};
 use super::descendants::{self, POLL_INTERVAL};
 use super::home;
+use super::spawn::spawn_detached;
 use crate::system::clock::{Clock as _, SystemClock};
 
 /// How long a lock is kept for a daemon that does not answer.
@@ -183,8 +184,10 @@ impl Container {
     async fn docker(&self, arguments: &[&str]) -> Option<String> {
         let (program, options) = self.client.split_first()?;
         let mut command = Command::new(program);
-        prepare(command.args(options).args(arguments));
-        let mut client = Client(command.stdout(Stdio::piped()).spawn().ok()?);
+        home::adjust_environment(command.args(options).args(arguments));
+        // Keep the client away from the terminal.
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).process_group(0);
+        let mut client = Client(command.spawn().ok()?);
 
         // The watchdog blocks SIGCHLD, on which tokio's processes may depend.
         while client.0.try_wait().ok()?.is_none() {
@@ -197,15 +200,11 @@ impl Container {
     /// Leaves a process behind that kills the container when the daemon recovers.
     fn defer_kill(&self) {
         let mut shell = Command::new("/bin/sh");
-        prepare(shell.args(["-c", DEFERRED_KILL, &self.filter]).args(&self.client));
-        drop(shell.spawn());
+        shell.args(["-c", DEFERRED_KILL, &self.filter]).args(&self.client);
+        home::adjust_environment(&mut shell);
+        // Bash would keep the watchdog's signal mask, and so hold up the stop of its unit.
+        let _ = spawn_detached(&shell);
     }
-}
-
-/// Gives a client the command's environment, and keeps it away from the terminal.
-fn prepare(command: &mut Command) {
-    home::adjust_environment(command);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
 }
 
 /// A running client, which is killed on drop.
