@@ -3,6 +3,7 @@
 use super::browser::Browser;
 use super::{THREE, assert_readable, confirm_command, open, request_command, run_command};
 use super::{shows_leader, start_three};
+use rustix::process::Signal;
 use support::cluster::{Timing, on_loopback};
 use support::harness::needs;
 use support::process::{Process, program};
@@ -151,7 +152,7 @@ fn longest_names_fit_a_phone() {
     std::fs::write(cluster.dir.path().join("long.yaml"), file).unwrap();
 
     needs(&["chromium-headless-shell"]);
-    let _nodes = names.each_ref().map(|name| {
+    let nodes = names.each_ref().map(|name| {
         let mut command = program(cluster.net(0));
         command.args(["run", "--config", "long.yaml", "--node", name, "--data-dir", name]);
         command.current_dir(cluster.dir.path());
@@ -172,6 +173,11 @@ fn longest_names_fit_a_phone() {
     confirm_command(&browser);
     browser.wait("document.getElementById('said').className !== 'pending'");
     assert_readable(&browser, "long-reply");
+
+    let other = (leader + 1) % THREE.len();
+    nodes[other].signal(Signal::TERM);
+    browser.wait_text("problems", &names[other]);
+    assert_readable(&browser, "long-problem");
 }
 
 #[test]
