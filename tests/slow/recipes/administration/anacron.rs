@@ -56,7 +56,7 @@ fn job_runs_once_a_day_whenever_the_machines_boot() {
 
 #[test(part = "recipes")]
 fn job_runs_on_a_day_without_a_midnight() {
-    let site = apply(&recipe_commands("Anacron and run-parts"), "date +%Z >>/tmp/runs");
+    let site = apply(&recipe_commands("Anacron and run-parts"), "date +%z >>/tmp/runs");
 
     // This zone moves from 00:00 to 01:00 on 5 September 2027.
     let zone = "TZ=STD0DST,M9.1.0/0,M4.1.0/0";
@@ -67,7 +67,7 @@ fn job_runs_on_a_day_without_a_midnight() {
         change_leader(&site);
     }
     let runs = [0, 1].map(|machine| site.machines[machine].run("cat /tmp/runs"));
-    assert_eq!(runs, ["DST", ""]);
+    assert_eq!(runs, ["+0100", ""]);
 }
 
 #[test(part = "recipes")]
