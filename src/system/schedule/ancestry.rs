@@ -26,6 +26,9 @@ const WRAPPERS: [&str; 13] = [
     "zsh",
 ];
 
+/// A wrapper that is a Perl script, whose first argument is therefore the interpreter.
+const CHRONIC: &str = "chronic";
+
 /// The names of Debian's cron, and of cronie and BusyBox's.
 const CRON_NAMES: [&str; 2] = ["cron", "crond"];
 
@@ -102,6 +105,7 @@ fn is_wrapper(pid: i32) -> bool {
     let program = command_line.split(|&byte| byte == 0).next().unwrap_or_default();
     let name = program.rsplit(|&byte| byte == b'/').next().unwrap_or_default();
     WRAPPERS.iter().any(|wrapper| wrapper.as_bytes() == name)
+        || stat(pid).is_some_and(|process| process.comm == CHRONIC)
 }
 
 fn start_time(process: &Stat) -> Option<Duration> {

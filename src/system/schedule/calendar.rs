@@ -80,9 +80,14 @@ fn times_between(
 fn parse_listing(output: &str) -> Option<Vec<Duration>> {
     // The lines up to here repeat the expression, which can look like a time.
     let (_, listing) = output.split_once("Next elapse")?;
-    // Outside UTC, each local time is followed by a line with the same time in UTC.
+
+    // Each local time is followed by a line with the same time in UTC, unless the zone is UTC or GMT all
+    // year. A winter in London has both lines.
     let values = listing.lines().filter_map(|line| line.split_once(": "));
-    Some(values.filter_map(|(_, value)| parse_utc(value)).collect())
+    let mut times: Vec<Duration> =
+        values.filter_map(|(_, value)| parse_utc(&value.replace("GMT", "UTC"))).collect();
+    times.dedup();
+    Some(times)
 }
 
 /// Parses a time as systemd prints it, such as `Fri 2027-01-08 03:00:00 UTC`.
@@ -136,6 +141,15 @@ mod tests {
                 short_period: period.map(Duration::from_secs),
             });
             assert_eq!(slot, expected, "fired at {fired}");
+        }
+    }
+
+    #[test]
+    fn time_in_gmt_is_listed_once() {
+        let reykjavik = "Next elapse: Fri 2027-01-08 00:00:00 GMT\n";
+        let london = format!("{reykjavik}(in UTC): Fri 2027-01-08 00:00:00 UTC\n");
+        for listing in [reykjavik, &london] {
+            assert_eq!(parse_listing(listing), Some(vec![Duration::from_secs(MIDNIGHT)]));
         }
     }
 
