@@ -182,11 +182,11 @@ fn cells(run: &JobRun) -> [Cell; 5] {
 
 fn result_cell(run: &JobRun) -> Cell {
     match (run.outcome(), run.exit_status) {
-        (Some(JobOutcome::Finished), Some(0)) => Cell::styled(Style::Good, "success"),
+        (Some(JobOutcome::Finished), None | Some(0)) => Cell::styled(Style::Good, "success"),
         (Some(JobOutcome::Finished), Some(status)) => {
             Cell::styled(Style::Bad, format!("failed (exit {status})"))
         }
-        (Some(JobOutcome::Running | JobOutcome::Finished), _) => Cell::plain(&run.outcome),
+        (Some(JobOutcome::Running), _) => Cell::plain(&run.outcome),
         _ => Cell::styled(Style::Bad, run.outcome.replace('_', " ")),
     }
 }

@@ -331,7 +331,7 @@ events! {
     }
     job_ended: "a run ended as `finished`, `interrupted`, `not_started` or `lost`; a lost run ends again if its report arrives late" {
         Event::Lock(LockEvent::JobEnded { job, node: holder, token, outcome, exit_status, duration_ms })
-            if *outcome == Outcome::Finished && exit_status.unwrap_or(0) == 0 =>
+            if outcome.is_success(*exit_status) =>
             LOCKS INFO "job ended" {
                 job = job.lock.as_str(), user = job.user.as_str(), holder = holder.as_str(), token = token,
                 outcome = outcome.as_str(), exit_status = exit_status,

@@ -167,6 +167,12 @@ impl Outcome {
             Self::Lost => "lost",
         }
     }
+
+    /// Returns whether a run that has ended like this has succeeded. A client need not report a status.
+    #[must_use]
+    pub const fn is_success(self, exit_status: Option<u8>) -> bool {
+        matches!((self, exit_status), (Self::Finished, None | Some(0)))
+    }
 }
 
 /// A client's report of how its job ended.
@@ -192,6 +198,14 @@ pub struct Run {
     pub exit_status: Option<u8>,
     /// `None` while the job is running, and if the run was lost.
     pub duration_ms: Option<u64>,
+}
+
+impl Run {
+    /// See [`Outcome::is_success`].
+    #[must_use]
+    pub const fn has_succeeded(&self) -> bool {
+        self.outcome.is_success(self.exit_status)
+    }
 }
 
 /// An operation on a lock.

@@ -39,7 +39,8 @@ pub struct JobInfo {
     /// The user who ran it. Callers that the node cannot identify count as `root` if they are
     /// admins over TCP, and otherwise as `anonymous`.
     pub user: String,
-    /// When the latest run that exited with status 0 ended, in seconds since the Unix epoch.
+    /// When the latest run that finished with status 0, or without a status, ended, in seconds since the
+    /// Unix epoch.
     pub last_success_unix: Option<f64>,
     /// Whether the job has been running for unusually long, or has stopped running regularly.
     pub overdue: bool,

@@ -179,8 +179,7 @@ impl Job {
         }
         // Find the latest success by token rather than by time, so that one run with a wrong clock
         // does not hide later successes.
-        let succeeded = |run: &&Run| run.outcome == Outcome::Finished && run.exit_status == Some(0);
-        if let Some(run) = self.runs.iter().rfind(succeeded) {
+        if let Some(run) = self.runs.iter().rfind(|run| run.has_succeeded()) {
             self.last_success_ms =
                 Some(run.started_ms.saturating_add(run.duration_ms.unwrap_or(0)));
         }

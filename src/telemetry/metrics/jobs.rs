@@ -56,7 +56,7 @@ pub(crate) fn failed_run(job: &Job) -> Option<&Run> {
     match latest.outcome {
         Outcome::Interrupted | Outcome::NotStarted | Outcome::Lost => Some(latest),
         Outcome::Running | Outcome::Finished => {
-            last_finished(job).filter(|run| run.exit_status.is_some_and(|status| status != 0))
+            last_finished(job).filter(|run| !run.has_succeeded())
         }
     }
 }

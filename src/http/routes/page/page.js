@@ -886,7 +886,7 @@
 
   function runState(run, isOverdue) {
     let label = humanize(run.outcome);
-    if (run.outcome === "finished" && run.exit_status !== null) {
+    if (run.outcome === "finished") {
       label = hasFailed(run) ? `failed (exit ${run.exit_status})` : "success";
     }
     if (isOverdue) label += ", overdue";
