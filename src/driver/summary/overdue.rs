@@ -22,8 +22,8 @@ const MIN_LIMIT: u64 = 15 * MINUTE;
 /// recover from an outage.
 const MEMORY: u64 = 5 * WEEK;
 
-/// The fewest similar gaps that show a schedule. Fewer occur by chance among runs by hand.
-const MIN_SIMILAR_GAPS: usize = 4;
+/// The fewest similar or recurring gaps that show a schedule. Fewer occur by chance among runs by hand.
+const MIN_REGULAR_GAPS: usize = 4;
 
 /// The longest gap between runs, and the longest run that has succeeded.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,7 +48,7 @@ struct Start {
 /// What is known about a job's past.
 #[derive(Clone, Debug, Default)]
 struct Past {
-    /// The latest starts, by token. The stored runs may have few, as the commands of a loop are forced.
+    /// The latest starts, by token. Forced runs and retries can push them out of the stored runs.
     starts: BTreeMap<u64, Start>,
     /// When the oldest known run was due.
     since: Option<u64>,
@@ -72,7 +72,7 @@ impl Past {
             }
         }
 
-        let successes = runs.iter().filter(|run| has_succeeded(run));
+        let successes = runs.iter().filter(|run| run.has_succeeded());
         let duration = successes.filter_map(|run| run.duration_ms).max();
         self.recent = self.recent.max(Extremes { gap: longest_gap(&scheduled), duration });
     }
@@ -200,7 +200,7 @@ fn longest_gap(scheduled: &[Start]) -> u64 {
     gaps.max().unwrap_or(0)
 }
 
-/// Returns whether most gaps are similar to one of them.
+/// Returns whether most gaps are similar to one of them, or recur almost exactly.
 fn is_regular(scheduled: &[Start]) -> bool {
     // The window of a late run reaches back to its slot, so its start does not vary with the delay.
     let window_start = |start: &Start| start.due_ms.saturating_sub(start.within_ms.into());
@@ -210,16 +210,18 @@ fn is_regular(scheduled: &[Start]) -> bool {
         .collect();
     let window = scheduled.iter().map(|start| u64::from(start.within_ms)).min().unwrap_or(0);
 
-    gaps.iter().any(|&gap| {
-        // Months differ by a day, and a wide window suggests a random delay.
-        let tolerance = window.clamp(gap / 25, gap / 10);
-        let similar = gaps.iter().filter(|other| other.abs_diff(gap) <= tolerance).count();
-        similar >= MIN_SIMILAR_GAPS && 2 * similar > gaps.len()
-    })
+    // Months differ by a day, and a wide window suggests a random delay.
+    let similar = gaps.iter().map(|&gap| count_near(&gaps, gap, window.clamp(gap / 25, gap / 10)));
+    // A schedule can have several gaps, as `0 8,12,18 * * *` does. Runs by hand would often recur within
+    // the tolerance above.
+    let recurring = gaps.iter().filter(|&&gap| count_near(&gaps, gap, gap / 100) > 1);
+
+    let regular = similar.max().unwrap_or(0).max(recurring.count());
+    regular >= MIN_REGULAR_GAPS && 2 * regular > gaps.len()
 }
 
-fn has_succeeded(run: &Run) -> bool {
-    run.outcome == Outcome::Finished && run.exit_status.unwrap_or(0) == 0
+fn count_near(gaps: &[u64], gap: u64, tolerance: u64) -> usize {
+    gaps.iter().filter(|other| other.abs_diff(gap) <= tolerance).count()
 }
 
 #[cfg(test)]

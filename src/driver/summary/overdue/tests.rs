@@ -65,6 +65,7 @@ fn replay(runs: &[Run], keeps_leader: bool) -> (usize, Option<u64>) {
 #[test]
 fn stop_of_a_schedule_is_noticed_without_false_alarms() {
     let is_office = |at: u64| weekday(at) < 5 && (9..17).contains(&hour(at));
+    let is_opening_or_closing = |at: u64| weekday(at) < 5 && matches!(hour(at), 9 | 17);
     let summer = |day: u64| if (86..303).contains(&day) { 0 } else { HOUR };
 
     let mut monthly = Vec::new();
@@ -95,6 +96,8 @@ fn stop_of_a_schedule_is_noticed_without_false_alarms() {
         ("weekdays", calendar(DAY, 90, |at| weekday(at) < 5), 108.0, 108.0),
         ("office hours", calendar(HOUR, 90, is_office), 192.0, 97.5),
         ("twice a day", calendar(HOUR, 90, |at| matches!(hour(at), 9 | 10)), 192.0, 34.5),
+        ("thrice a day", calendar(HOUR, 90, |at| matches!(hour(at), 8 | 12 | 18)), 192.0, 21.0),
+        ("twice on weekdays", calendar(HOUR, 90, is_opening_or_closing), 192.0, 96.0),
         ("weekly", calendar(DAY, 90, |at| weekday(at) == 6), 252.0, 252.0),
         ("hourly on Sundays", calendar(HOUR, 91, |at| weekday(at) == 6), 192.0, 217.5),
         ("monthly", monthly, 1_116.0, 1_116.0),
@@ -146,7 +149,7 @@ fn irregular_runs_by_hand_raise_no_alarm() {
 }
 
 #[test]
-fn loop_over_several_commands_is_regular() {
+fn forced_runs_do_not_hide_a_stop() {
     let mut runs = Vec::new();
     for first in calendar(DAY, 20, |_| true) {
         let invocation = Invocation { force: true, ..first.invocation };
