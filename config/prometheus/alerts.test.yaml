@@ -758,6 +758,15 @@ tests:
       - expr: 'ALERTS{alertname="RingriftProblem",alertstate="firing"}'
         eval_time: 16m
         exp_samples: [{labels: 'ALERTS{alertname="RingriftProblem",alertstate="firing",job="ringrift",problem="disk_full",severity="warning"}', value: 1}]
+  - name: RingriftProblem fires for a job name that two commands share
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="job_name_shared"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="job_name_shared"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 16m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftProblem",alertstate="firing",job="ringrift",problem="job_name_shared",severity="warning"}', value: 1}]
   - name: RingriftInsecure fires once for the cluster
     interval: 15s
     input_series:

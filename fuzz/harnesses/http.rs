@@ -76,6 +76,7 @@ fn start() -> Handle {
         unreadable: Default::default(),
         strangers: Default::default(),
         forward_limit: Default::default(),
+        shared_names: Default::default(),
         token: None,
         has_empty_token: false,
         read_token: None,

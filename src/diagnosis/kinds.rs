@@ -75,6 +75,8 @@ kinds! {
     NoSuccessor = "no_successor" Warning: "every other voter that could replace the leader is drained",
     JobFailed = "job_failed" Warning: "the latest run of a job failed, was interrupted or was lost",
     JobOverdue = "job_overdue" Warning: "a job has stopped running regularly, or has been running for unusually long",
+    JobNameShared = "job_name_shared" Warning:
+        "in the last day, this node has refused a job's command because another command has the same name",
     JobHistoryFull = "job_history_full" Warning: "the job history is at least 90% full, in total or for one user",
     SummaryMissing = "summary_missing" Warning:
         "this node cannot fetch the state of locks and jobs from the leader",

@@ -8,7 +8,7 @@ use ringrift_client::api::summary::{
 use ringrift_proto::locks::STALE_AFTER;
 use ringrift_proto::node::status::VoterStatus;
 use ringrift_proto::time::format_duration;
-use ringrift_wire::{NodeId, UserName};
+use ringrift_wire::{LockName, NodeId, UserName};
 
 use super::advice::{admin_command, join, on};
 use super::{Kind, Problems};
@@ -277,6 +277,23 @@ impl Problems<'_> {
              {unrecorded}, which leaves this warning until the next success. If the job is retired: {forget}"
         );
         self.add(Kind::JobFailed, text, fix);
+    }
+
+    pub(super) fn check_shared_job_names(&mut self) {
+        let jobs = self.context.info.shared_names.recent(self.view.now);
+        if jobs.is_empty() {
+            return;
+        }
+
+        let names: Vec<&str> = jobs.iter().take(MAX_NAMED_LOCKS).map(LockName::as_str).collect();
+        let text = format!(
+            "In the last day, `once` has refused a command on this machine, because another command has the \
+             same job name: {}. The refused command may have run nowhere",
+            join(&names, jobs.len())
+        );
+        let fix = "Give each command its own job name, or put all of them in one script, on every machine. This \
+                   warning ends a day after the last refusal, or when the node restarts";
+        self.add(Kind::JobNameShared, text, fix.to_owned());
     }
 
     fn check_overdue_jobs(&mut self, table: &TableSummary) {

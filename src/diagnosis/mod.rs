@@ -88,6 +88,7 @@ fn diagnose(context: &Snapshot<'_>) -> Vec<(Kind, Problem)> {
     problems.check_local_node();
     problems.check_lock_table();
     problems.check_work();
+    problems.check_shared_job_names();
     problems.check_stalls();
     problems.check_forward_limit();
     problems.entries

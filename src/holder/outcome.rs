@@ -145,13 +145,9 @@ pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, 
     // A unit that fails for another machine's run must say why, but cron should send only one mail.
     let explains_failure = status != 0 && !is_stderr_mailed();
     if response.same_slot {
-        // The slot is inferred, so this skip leaves a trace even under cron.
-        message += ", for the same slot of its schedule; use --force to run it again";
-        if is_stderr_mailed() {
-            let _no_logger = syslog::info(&message);
-        } else {
-            note(&message);
-        }
+        note_about_slot(&format!(
+            "{message}, for the same slot of its schedule; use --force to run it again"
+        ));
     } else if response.repeated {
         let within = format_duration(within);
         note(&format!(
@@ -165,6 +161,23 @@ pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, 
 
     // Whatever follows `once` must be able to tell whether the job has succeeded.
     Ok(Exit::Propagated(status))
+}
+
+pub(super) fn note_repeated_slot(name: &str) {
+    note_about_slot(&format!(
+        "running job {name} again: it has already run in this slot of its schedule, but with another \
+         command line. If only arguments such as $(hostname) differ, expand them inside the job, \
+         with `sh -c`"
+    ));
+}
+
+/// The slot is inferred, so its effects leave a trace even under cron, but cause no mail.
+fn note_about_slot(message: &str) {
+    if is_stderr_mailed() {
+        let _no_logger = syslog::info(message);
+    } else {
+        note(message);
+    }
 }
 
 pub(super) fn request_failure(config: &Config, error: RequestError) -> Failure {
@@ -189,6 +202,11 @@ pub(super) fn request_failure(config: &Config, error: RequestError) -> Failure {
                      token accepts only its own machine"
                 )
             })
+        }
+        RequestError::Rejected(_, refusal)
+            if refusal.error_code() == Some(ErrorCode::SharedName) =>
+        {
+            Failure::usage(sanitize(&refusal.error))
         }
         RequestError::Rejected(status, refusal) => {
             let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);

@@ -10,7 +10,7 @@ use super::acquire::{Aborted, acquire, limits};
 use super::driver::Driver;
 use super::node::{FindNode, NodeTracker};
 use super::notify::Notifier;
-use super::outcome::{exit_for_ending, exit_for_signal, note, skipped};
+use super::outcome::{exit_for_ending, exit_for_signal, note, note_repeated_slot, skipped};
 use super::relay::{self, Launch, RELAYED, SpareWatchdog};
 use super::wait_display::WaitDisplay;
 use super::watchdog::Ending;
@@ -127,6 +127,10 @@ async fn run_command(
 
     match result {
         Ok(Acquired::Held(Grant { token, .. })) => {
+            if session.repeats_slot() {
+                note_repeated_slot(&config.name);
+            }
+
             let launch = Launch {
                 command: options.command.clone(),
                 kill_mode: options.kill_mode,

@@ -48,6 +48,7 @@ pub(crate) fn info_of(status: &Status) -> NodeInfo {
         unreadable: Default::default(),
         strangers: Default::default(),
         forward_limit: Default::default(),
+        shared_names: Default::default(),
         token: None,
         has_empty_token: false,
         read_token: None,

@@ -13,6 +13,7 @@ mod node_info;
 mod rejected;
 pub(crate) mod services;
 pub(crate) mod shadow;
+mod shared_names;
 mod snapshot;
 pub(crate) mod stuck_holder;
 pub(crate) mod succession;

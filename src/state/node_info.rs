@@ -20,6 +20,7 @@ use super::Installation;
 use super::history::LocalHistory;
 use super::rejected::{Strangers, UnreadablePeers};
 use super::shadow::Shadow;
+use super::shared_names::SharedNames;
 use super::summary::{SummaryFeed, SummaryResponse, stall_report, truncate};
 use crate::config::local_addrs::OwnAddress;
 use crate::config::token::Token;
@@ -71,6 +72,8 @@ pub struct NodeInfo {
     pub strangers: ArcSwap<Strangers>,
     /// When `forward` last reached its connection limit.
     pub forward_limit: ArcSwapOption<ForwardLimit>,
+    /// The job names under which a command has been refused.
+    pub shared_names: SharedNames,
     /// The admin token. Without one, local processes may send commands.
     pub token: Option<Token>,
     /// Whether the admin token is configured, but empty. That restricts commands like a token that

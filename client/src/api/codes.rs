@@ -195,6 +195,8 @@ named_enum! {
         WrongToken = "WRONG_TOKEN",
         /// Without a gossip key, only voters and listed hosts may hold locks.
         NotListed = "NOT_LISTED",
+        /// A job's command was not run, because this machine has invoked another command under its name.
+        SharedName = "SHARED_NAME",
     }
 }
 

@@ -76,13 +76,14 @@ pub struct LockRequest {
     /// node receives a later one that is outside its window and has the same user, name and digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command_digest: Option<String>,
-    /// With `command_digest`: run the job even if this node's client has run another command in this
-    /// window, as the same user.
+    /// With `command_digest`: another digest means other work. A slot then covers only the same
+    /// digest, and a request fails with the code `SHARED_NAME` rather than be skipped for another
+    /// command of this node and user.
     #[serde(skip_serializing_if = "is_false")]
     pub distinct_commands: bool,
     /// With `once_within_seconds`: the slot for which a scheduler has started the caller, in seconds
-    /// since the Unix epoch. A successful run of the same slot then covers the invocation, however
-    /// late that is.
+    /// since the Unix epoch. A successful run of the same slot then covers the invocation even outside
+    /// its window.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slot_unix: Option<f64>,
     /// With `token` or `ended`: how this attempt's job ended, one of `finished`, `interrupted` and
@@ -170,7 +171,8 @@ pub struct LockResponse {
     /// too wide.
     #[serde(skip_serializing_if = "is_false")]
     pub repeated: bool,
-    /// With `done`: the run is outside the window, but had the same `slot_unix`.
+    /// With `done`: the run is outside the window, but had the same `slot_unix`. With `yours`: the slot
+    /// has already had a run, with another `command_digest`.
     #[serde(skip_serializing_if = "is_false")]
     pub same_slot: bool,
     /// The node has understood the `service` of the request.

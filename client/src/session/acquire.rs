@@ -219,6 +219,12 @@ impl Session {
         }
     }
 
+    /// Returns whether the job has been granted although its slot has had a run, with another command.
+    #[must_use]
+    pub const fn repeats_slot(&self) -> bool {
+        self.repeats_slot
+    }
+
     /// Releases the lock, and starts a new attempt at the end of the queue.
     async fn back_off(
         &mut self,
@@ -251,6 +257,7 @@ impl Session {
     ) -> Result<Step, AcquireError> {
         acquisition.has_replied = true;
         if let Some(offer) = Grant::from_response(&self.config, sent_at, &response) {
+            self.repeats_slot |= response.same_slot;
             return Ok(self.on_offer(acquisition, sent_at, offer));
         }
         if response.state() == Some(LockState::Done) {

@@ -83,7 +83,7 @@ pub struct Job {
     pub no_retry: bool,
     /// Identifies the command, so that a later invocation of it can supersede this one.
     pub command_digest: Option<u64>,
-    /// Run the job even if this machine has run another command in the window.
+    /// Another digest means other work, so fail rather than be skipped for another command of this machine.
     pub distinct_commands: bool,
     /// The slot for which a scheduler has started the job, as the time since the Unix epoch.
     pub slot: Option<Duration>,
@@ -192,6 +192,8 @@ pub struct Session {
     node: Option<watch::Receiver<String>>,
     reporter: Reporter,
     late_grants: LateGrants,
+    /// Only the response that first grants the lock says this, and a later one may confirm the grant.
+    repeats_slot: bool,
 }
 
 impl Session {
@@ -211,6 +213,7 @@ impl Session {
             node: None,
             reporter: Reporter::default(),
             late_grants: LateGrants::default(),
+            repeats_slot: false,
         })
     }
 
@@ -248,6 +251,7 @@ impl Session {
             node: None,
             reporter: Reporter::default(),
             late_grants: LateGrants::default(),
+            repeats_slot: false,
         }
     }
 

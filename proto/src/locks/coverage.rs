@@ -3,41 +3,41 @@
 //! The leader only compares times with a window. The invoking node builds two more rules on that, by
 //! choosing the window of each query and by asking again:
 //!
-//! 1. An invocation that belongs to a *slot* of a schedule is covered by the slot's run, however late
-//!    it is. Its first query has a window that reaches back to the slot. A run stores that window, so
-//!    the start of the window identifies its slot.
-//! 2. An invocation is not dropped for this machine's run of another command. It is forced, and
-//!    *joins* that run: it takes over its due time, so that it opens no new window.
+//! 1. An invocation that belongs to a *slot* of a schedule is covered by the slot's run of the same
+//!    command, even outside the plain window. Its first query has a window that reaches back to the
+//!    slot. A run stores that window, so the start of the window identifies its slot.
+//! 2. An invocation is refused rather than skipped if this machine has another command under its name.
+//!
+//! Both rules need a run's command, for which the stored format has no field. The plain window is
+//! therefore shortened by a *mark*, the command's digest modulo 1,000 ms, or modulo a thirtieth of a
+//! window under 30 s. Two commands have the same mark once in that many cases, and then pass for one.
+//! All releases must derive the same mark, or a late machine repeats its slot.
 //!
 //! A skipped run is worse than a repeated one. Whenever this node lacks a fact, as after a restart,
 //! the plain window decides alone.
 
 use core::time::Duration;
-use ringrift_wire::{Invocation, JobKey, LockResult, Outcome, Run, UserName};
-use std::collections::{BTreeMap, VecDeque};
+use ringrift_wire::{Invocation, JobKey, LockResult, Run, UserName};
+use std::collections::BTreeMap;
 
-use super::{MAX_JOBS, from_millis, millis_u64};
-use crate::latest::push_bounded;
+use super::MAX_JOBS;
 use crate::time::Instant;
 
 /// A machine's invocations count as one if they are this close, as with a duplicated cron line.
 const SIMULTANEOUS: Duration = Duration::from_secs(2);
-
-/// How many commands of one window are remembered. A forgotten one may run again.
-const MAX_COMMANDS: usize = 100;
 
 /// An invocation of a job, as its node sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct JobCall {
     /// The job's name, and the local user.
     pub job: JobKey,
-    /// The invocation with its plain window.
+    /// The invocation with its plain window, before the mark is subtracted.
     pub invocation: Invocation,
     pub invoked_at: Instant,
     /// The slot for which a scheduler has started the caller, in Unix milliseconds.
     pub slot_ms: Option<u64>,
     pub command_digest: Option<u64>,
-    /// Whether this machine's run of another command leaves the invocation uncovered.
+    /// Whether another digest means other work. Without this, a call is neither marked nor refused.
     pub distinct_commands: bool,
 }
 
@@ -46,8 +46,6 @@ pub struct JobCall {
 pub struct Query {
     purpose: Purpose,
     pub invocation: Invocation,
-    /// How much earlier than the call the invocation claims to be.
-    pub lead: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,20 +54,21 @@ enum Purpose {
     Slot,
     /// Looks for a run within the plain window.
     Window,
-    /// Runs another command in the window of this machine's run.
-    Join,
+    /// Like `Window`, because the slot's run has had another command.
+    RepeatSlot,
 }
 
 /// What follows the leader's result.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextStep {
     Ask(Query),
-    /// Wait until the grant with this token has ended, and then start again with the first query.
-    AwaitRelease(u64),
-    /// Give this result to the client.
-    Answer(LockResult),
-    /// Like `Answer`, but only the slot explains why the job is skipped.
-    AnswerFromSlot(LockResult),
+    /// Give the result to the client.
+    Answer,
+    /// Like `Answer`, but the slot has had a run outside the window. That run explains a skip, or else
+    /// had another command.
+    AnswerWithSlot,
+    /// Fail the call, which would be skipped for what is probably the run of another command.
+    RefuseSharedName,
 }
 
 /// What this node remembers of its clients' jobs.
@@ -78,104 +77,106 @@ pub struct Coverage {
     jobs: BTreeMap<JobKey, JobMemory>,
 }
 
+/// A refused call is not remembered, so that it is refused again.
 #[derive(Debug, Default)]
 struct JobMemory {
-    /// The token of the latest run with which a call was answered.
+    /// The token of the run with which the latest call was answered.
     latest_token: u64,
+    /// The latest answered call that had a digest, and the token of its run.
+    latest_command: Option<(JobCall, u64)>,
     /// The first answered call of the latest slot. The leader reports a repeated call too, but forgets
     /// it at a failover.
     first_call: Option<JobCall>,
-    /// This machine's latest run that has opened a window, followed by those that have joined it.
-    own_runs: VecDeque<OwnRun>,
-}
-
-#[derive(Debug)]
-struct OwnRun {
-    token: u64,
-    command_digest: u64,
-    /// When the run that has opened the window was invoked.
-    window_opened_at: Instant,
-    /// The leader's record, once this node has seen that the run has finished.
-    finished: Option<Box<Run>>,
 }
 
 impl JobCall {
     /// Returns the query with which every request of this call begins.
     #[must_use]
     pub fn first_query(&self) -> Query {
-        match self.slot_window(self.invocation.due_ms) {
-            Some(within_ms) if within_ms >= self.invocation.within_ms => Query {
+        match self.slot_window(self.invocation.due_ms, self.mark()) {
+            Some(within_ms) => Query {
                 purpose: Purpose::Slot,
                 invocation: Invocation { within_ms, ..self.invocation },
-                lead: Duration::ZERO,
             },
-            _ => self.plain_query(),
+            None => self.plain_query(Purpose::Window),
         }
     }
 
-    const fn plain_query(&self) -> Query {
-        Query { purpose: Purpose::Window, invocation: self.invocation, lead: Duration::ZERO }
+    fn plain_query(&self, purpose: Purpose) -> Query {
+        let within_ms = self.plain_window(self.mark());
+        Query { purpose, invocation: Invocation { within_ms, ..self.invocation } }
     }
 
-    /// Returns the query that joins `run`, whose window was opened at `opened_at`.
-    fn join_query(&self, run: &Run, opened_at: Instant) -> Query {
-        let lead = self.invoked_at.since(opened_at).min(from_millis(self.invocation.within_ms));
-        let due_ms = self.invocation.due_ms.saturating_sub(millis_u64(lead));
-
-        // A late machine sees only the latest run, which must not hide an earlier command's failure.
-        let slot_window = if self.is_slots_success(run) { self.slot_window(due_ms) } else { None };
-        let within_ms = slot_window.unwrap_or(self.invocation.within_ms);
-
-        let invocation = Invocation { due_ms, within_ms, force: true, ..self.invocation };
-        Query { purpose: Purpose::Join, invocation, lead }
+    fn mark_count(&self) -> u32 {
+        (self.invocation.within_ms / 30).clamp(1, 1_000)
     }
 
-    /// Returns the start of the window of every run of this call's slot.
-    fn slot_window_start(&self) -> Option<u64> {
-        self.slot_ms?.checked_sub(self.invocation.within_ms.into())
+    fn mark(&self) -> u32 {
+        match self.command_digest {
+            Some(digest) if self.distinct_commands => {
+                (digest % u64::from(self.mark_count())) as u32
+            }
+            _ => 0,
+        }
     }
 
-    /// Returns the window that marks a run that is due at `due_ms` as the slot's, if it can be stored.
-    fn slot_window(&self, due_ms: u64) -> Option<u32> {
-        due_ms.checked_sub(self.slot_window_start()?)?.try_into().ok()
+    const fn plain_window(&self, mark: u32) -> u32 {
+        self.invocation.within_ms - mark
     }
 
-    fn is_slots_success(&self, run: &Run) -> bool {
+    /// Returns the window that reaches from `due_ms` back to this call's slot, if it can be stored.
+    fn slot_window(&self, due_ms: u64, mark: u32) -> Option<u32> {
+        let delay_ms = u32::try_from(due_ms.checked_sub(self.slot_ms?)?).ok()?;
+        self.plain_window(mark).checked_add(delay_ms)
+    }
+
+    /// Returns whether `run` was invoked with this mark, either for this call's slot or without one.
+    fn has_mark(&self, run: &Run, mark: u32) -> bool {
+        let Invocation { due_ms, within_ms, .. } = run.invocation;
+        within_ms == self.plain_window(mark) || self.slot_window(due_ms, mark) == Some(within_ms)
+    }
+
+    /// Returns why the window must decide, or `None` if `run` is the slot's run of this command.
+    fn fallback_for(&self, run: &Run) -> Option<Purpose> {
         let Invocation { user, due_ms, within_ms, .. } = run.invocation;
-        let has_same_slot = self.slot_window(due_ms) == Some(within_ms);
         // The leader offers only the caller's own runs, under any of its names, and root's.
         let has_same_user = user != UserName::ROOT || self.invocation.user == UserName::ROOT;
-        let has_succeeded = run.outcome == Outcome::Finished && run.exit_status == Some(0);
-        has_same_slot && has_same_user && has_succeeded
+        if !has_same_user || !run.has_succeeded() {
+            return Some(Purpose::Window);
+        }
+        if self.slot_window(due_ms, self.mark()) == Some(within_ms) {
+            return None;
+        }
+
+        // A run without a mark may have had any command.
+        let has_other_command = self.distinct_commands
+            && Some(due_ms) >= self.slot_ms
+            && !self.has_mark(run, self.mark())
+            && (1..self.mark_count()).any(|mark| self.has_mark(run, mark));
+        Some(if has_other_command { Purpose::RepeatSlot } else { Purpose::Window })
     }
 
     fn is_in_plain_window(&self, run: &Run) -> bool {
-        run.invocation.due_ms.abs_diff(self.invocation.due_ms) <= self.invocation.within_ms.into()
-    }
-}
-
-impl Query {
-    /// Returns whether the query may wait in the leader's queue. The leader grants a forced one
-    /// whatever runs meanwhile, which could be the same command.
-    #[must_use]
-    pub fn may_queue(&self) -> bool {
-        self.purpose != Purpose::Join
+        let distance_ms = run.invocation.due_ms.abs_diff(self.invocation.due_ms);
+        distance_ms <= self.plain_window(self.mark()).into()
     }
 }
 
 impl Coverage {
     /// Decides what follows the leader's `result` for `query`.
-    pub fn on_result(&mut self, call: &JobCall, query: Query, result: LockResult) -> NextStep {
+    pub fn on_result(&mut self, call: &JobCall, query: Query, result: &LockResult) -> NextStep {
         match result {
             LockResult::Granted { token, .. } => {
-                self.memory(call.job).record_grant(call, query, token);
-                NextStep::Answer(result)
+                self.memory(call.job).record_answer(call, *token);
+                match query.purpose {
+                    Purpose::RepeatSlot => NextStep::AnswerWithSlot,
+                    Purpose::Slot | Purpose::Window => NextStep::Answer,
+                }
             }
             LockResult::Done { run: Some(run), repeated } => {
-                self.memory(call.job).on_skipped(call, query, run, repeated)
+                self.memory(call.job).on_skipped(call, query, run, *repeated)
             }
-            LockResult::Held { token, .. } if !query.may_queue() => NextStep::AwaitRelease(token),
-            result => NextStep::Answer(result),
+            _ => NextStep::Answer,
         }
     }
 
@@ -192,68 +193,40 @@ impl Coverage {
 
 impl JobMemory {
     fn record_answer(&mut self, call: &JobCall, token: u64) {
-        self.latest_token = self.latest_token.max(token);
+        self.latest_token = token;
+        if call.command_digest.is_some() {
+            self.latest_command = Some((*call, token));
+        }
         if call.slot_ms > self.first_call.and_then(|first| first.slot_ms) {
             self.first_call = Some(*call);
         }
     }
 
-    fn record_grant(&mut self, call: &JobCall, query: Query, token: u64) {
-        self.record_answer(call, token);
-
-        let Some(command_digest) = call.command_digest else { return };
-        // A client that has waited confirms its grant with a second request.
-        if self.own_runs.iter().any(|own| own.token == token) {
-            return;
-        }
-        if query.purpose != Purpose::Join {
-            self.own_runs.clear();
-        }
-
-        let window_opened_at = call.invoked_at - query.lead;
-        let own = OwnRun { token, command_digest, window_opened_at, finished: None };
-        push_bounded(&mut self.own_runs, MAX_COMMANDS, own);
-    }
-
-    fn on_skipped(
-        &mut self,
-        call: &JobCall,
-        query: Query,
-        mut run: Box<Run>,
-        repeated: bool,
-    ) -> NextStep {
-        let needs_slot = query.purpose == Purpose::Slot && !call.is_in_plain_window(&run);
-        if needs_slot
-            && !(call.is_slots_success(&run) && self.is_first_in_slot(call, &run, repeated))
-        {
-            return NextStep::Ask(call.plain_query());
-        }
-
-        if call.distinct_commands
-            && run.outcome == Outcome::Finished
-            && let Some(own) = self.own_runs.iter_mut().find(|own| own.token == run.token)
-        {
-            own.finished = Some(run.clone());
-            let opened_at = own.window_opened_at;
-            match self.finished_run_of(call) {
-                Some(same_command) => run = same_command,
-                None => return NextStep::Ask(call.join_query(&run, opened_at)),
+    fn on_skipped(&mut self, call: &JobCall, query: Query, run: &Run, repeated: bool) -> NextStep {
+        let needs_slot = query.purpose == Purpose::Slot && !call.is_in_plain_window(run);
+        if needs_slot {
+            if !self.is_first_in_slot(call, repeated) {
+                return NextStep::Ask(call.plain_query(Purpose::Window));
             }
+            if let Some(purpose) = call.fallback_for(run) {
+                return NextStep::Ask(call.plain_query(purpose));
+            }
+        }
+        if call.distinct_commands && self.shares_name(call, run) {
+            return NextStep::RefuseSharedName;
         }
 
         self.record_answer(call, run.token);
-        let result = LockResult::Done { run: Some(run), repeated };
-        if needs_slot { NextStep::AnswerFromSlot(result) } else { NextStep::Answer(result) }
+        if needs_slot { NextStep::AnswerWithSlot } else { NextStep::Answer }
     }
 
-    /// Returns whether `call` counts as this machine's first in its slot, whose latest finished run is
-    /// `run`. A script's later call is new work.
-    fn is_first_in_slot(&self, call: &JobCall, run: &Run, repeated: bool) -> bool {
+    /// Returns whether `call` counts as this machine's first in its slot. A script's later call is new
+    /// work.
+    fn is_first_in_slot(&self, call: &JobCall, repeated: bool) -> bool {
         match self.first_call {
             Some(first) if first.slot_ms == call.slot_ms => {
-                // Unless the run has joined another, nothing shows that a loop has got past its first command.
-                let has_run = first.command_digest == call.command_digest || run.invocation.force;
-                has_run && call.invoked_at.since(first.invoked_at) <= SIMULTANEOUS
+                first.command_digest == call.command_digest
+                    && call.invoked_at.since(first.invoked_at) <= SIMULTANEOUS
             }
             // The calls of an earlier slot have been forgotten.
             Some(first) if first.slot_ms > call.slot_ms => false,
@@ -261,9 +234,17 @@ impl JobMemory {
         }
     }
 
-    /// Returns the run in which this machine has finished the command of `call`, in the current window.
-    fn finished_run_of(&self, call: &JobCall) -> Option<Box<Run>> {
-        let mut own_runs = self.own_runs.iter().rev();
-        own_runs.find(|own| Some(own.command_digest) == call.command_digest)?.finished.clone()
+    /// Returns whether skipping `call` for `run` may drop one of this machine's commands.
+    ///
+    /// A run of another command alone does not show that, because arguments may name the machine.
+    fn shares_name(&self, call: &JobCall, run: &Run) -> bool {
+        let Some((previous, token)) = self.latest_command else { return false };
+        if previous.command_digest == call.command_digest {
+            return false;
+        }
+
+        // A later step of a script may be covered by another machine's run of that very step.
+        let has_same_slot = call.slot_ms.is_some() && call.slot_ms == previous.slot_ms;
+        token == run.token || (has_same_slot && !call.has_mark(run, call.mark()))
     }
 }

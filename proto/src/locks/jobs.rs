@@ -248,13 +248,21 @@ impl JobTracker {
 
     /// Returns whether an invocation is within the deduplication window of `run`, by the callers'
     /// clocks or by the leader's.
+    ///
+    /// Windows that start at the same time belong to one slot. Such a run can be later than the window
+    /// of an invocation that has waited.
     fn matches(&self, run: &Run, candidate: &PendingInvocation) -> bool {
         let window_ms = u64::from(candidate.invocation.within_ms);
         let invoked =
             self.run_details.get(&run.token).and_then(|run_details| run_details.invoked_ms);
         run.invocation.due_ms.abs_diff(candidate.invocation.due_ms) <= window_ms
+            || window_start(&run.invocation) == window_start(&candidate.invocation)
             || invoked.is_some_and(|invoked| invoked.abs_diff(candidate.invoked_ms) <= window_ms)
     }
+}
+
+fn window_start(invocation: &Invocation) -> u64 {
+    invocation.due_ms.wrapping_sub(invocation.within_ms.into())
 }
 
 /// Records the outcome of a run.
@@ -461,7 +469,7 @@ fn oldest_one_off(jobs: &Jobs, user: UserName, now_ms: u64) -> Option<JobKey> {
 
 fn is_disposable(run: &Run, now_ms: u64) -> bool {
     let window_end = run.invocation.due_ms.saturating_add(run.invocation.within_ms.into());
-    run.outcome == Outcome::Finished && run.exit_status.unwrap_or(0) == 0 && window_end < now_ms
+    run.has_succeeded() && window_end < now_ms
 }
 
 #[cfg(test)]

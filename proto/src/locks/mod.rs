@@ -22,7 +22,7 @@
 //! | `placement` | the order of waiters, and when a holder yields to one |
 //! | `tenures` | how the programs of recent holders have fared |
 //! | `requests` | the client's node: retransmits requests until a leader responds |
-//! | `coverage` | the client's node: which run covers a late invocation, or another command |
+//! | `coverage` | the client's node: which run covers a late invocation, and when a job name is shared |
 //! | `interruptions` | the client's node: notices when late renewals interrupt a virtual IP |
 //!
 //! # Replication

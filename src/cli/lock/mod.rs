@@ -85,6 +85,8 @@ The shell runs the rest of the line on every machine, so `| gzip > FILE` after t
 pipes, redirections and && inside the job, with a script or with:
   ringrift-p2p once backup -- bash -o pipefail -c 'dump | gzip > FILE'
 
+One name stands for one command line. Give each command its own name, or put all of them in one script.
+
 A run is finished when the command exits on its own, with any status. A run that is interrupted (by a signal to `once` from outside the job, \
 or the loss of the lock), fails during a shutdown, or cannot start goes to another machine that is waiting. `ringrift-p2p jobs` shows the \
 recorded runs.
@@ -97,7 +99,7 @@ node, user, name and command line.
     "
 
 Exit status: the command's exit status, also on the machines that have left the run to another. Otherwise:
-   64  invalid arguments, the command is missing or not executable (checked before locking), or the caller holds the lock itself
+   64  invalid arguments, the command is missing or not executable (checked before locking), the caller holds the lock itself, or this machine has another command under this name
    69  the node did not respond within a minute (less with --wait)
    75  the lock was lost, --wait expired, a later invocation superseded this one, --no-retry prevented repeating an interrupted run, or this invocation is so late that the history no longer shows whether the job ran
   124  the command succeeded, but the processes that it left behind were stopped after --linger
@@ -140,8 +142,8 @@ pub struct OnceArgs {
     /// Invocations within this window count as the same run (default: 30s, or the same slot of a schedule)
     ///
     /// By default, invocations that cron, anacron or a calendar timer has started for the same time
-    /// also count as one run, however late they are, and a machine that has run the job also runs any
-    /// other command under its name. With this option, only the window counts.
+    /// also count as one run if they have the same command line, and `once` usually fails rather than
+    /// skip a command for another one of this machine. With this option, only the window counts.
     ///
     /// It must be longer than the spread between the machines' start times, and shorter than the time
     /// between two runs. It is capped at about 49 days.
@@ -353,7 +355,8 @@ fn cap_window(within: Duration) -> Duration {
     within.min(MAX_WINDOW)
 }
 
-/// Identifies a command line without revealing it to the node.
+/// Identifies a command line without revealing it to the node. Machines compare digests through their
+/// runs, so all releases must agree on it.
 fn digest(command: &[OsString]) -> u64 {
     let mut hasher = Sha256::new();
     for word in command {
@@ -369,9 +372,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digest_keeps_arguments_apart() {
+    fn digest_is_stable_and_keeps_arguments_apart() {
         let digest = |words: &[&str]| digest(&words.iter().map(Into::into).collect::<Vec<_>>());
-        assert_eq!(digest(&["rm", "a", "b"]), digest(&["rm", "a", "b"]));
+        // The first eight bytes of `printf 'rm\0a\0b\0' | sha256sum`.
+        assert_eq!(digest(&["rm", "a", "b"]), 0xfb31_a475_a60d_a1c6);
         assert_ne!(digest(&["rm", "a", "b"]), digest(&["rm", "ab"]));
         assert_ne!(digest(&["rm", "a", "b"]), digest(&["rm", "a b"]));
     }

@@ -174,6 +174,7 @@ pub(crate) fn idle_node_info(
         unreadable: Default::default(),
         strangers: Default::default(),
         forward_limit: Default::default(),
+        shared_names: Default::default(),
         tcp_peers: Default::default(),
         supervisor_pid: None,
         warnings: Vec::new(),

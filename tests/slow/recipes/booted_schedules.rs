@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Runs a job that counts its runs, and notes when `once` has ended and what it has printed.
 const INVOKE: &str = r#"PATH=/usr/local/bin:$PATH
-ringrift-p2p once "$@" -- sh -c "echo >>/var/tmp/$1.runs" 2>/var/tmp/$1.mail
+ringrift-p2p once "$@" -- sh -c "echo >>/var/tmp/$1.runs" $ARGUMENT 2>/var/tmp/$1.mail
 touch /var/tmp/$1.ended"#;
 
 /// Defines `timer DIRECTORY JOB SETTINGS`, whose calendar last elapsed about an hour ago, while the
@@ -91,20 +91,32 @@ fn schedule_cron(site: &Site, delays: &[&str], lines: &[&str]) {
 
 #[test(part = "recipes")]
 fn late_cron_line_is_skipped_without_mail_unless_it_has_no_slot() {
+    needs(&["chronic"]);
     let site = cluster();
     let lines = [
         "/usr/local/bin/invoke plain",
         "flock /run/job timeout 1m /usr/local/bin/invoke wrapped",
+        "chronic /usr/local/bin/invoke quiet",
+        "ARGUMENT=$(hostname) /usr/local/bin/invoke differs",
         "/usr/local/bin/invoke within --within 30s",
         "echo other | xargs /usr/local/bin/invoke",
     ];
     schedule_cron(&site, &["true", LATE], &lines);
 
-    for (job, late_runs) in [("plain", "0"), ("wrapped", "0"), ("within", "1"), ("other", "1")] {
+    for (job, late_runs) in [
+        ("plain", "0"),
+        ("wrapped", "0"),
+        ("quiet", "0"),
+        ("differs", "1"),
+        ("within", "1"),
+        ("other", "1"),
+    ] {
         assert_eq!(runs(&site, job), ["1", late_runs], "{job}");
         assert_eq!(site.machines[1].run(&format!("cat /var/tmp/{job}.mail")), "");
     }
     site.machines[1].wait_until("journalctl -t ringrift-p2p | grep 'skipped job plain.*same slot'");
+    site.machines[1]
+        .wait_until("journalctl -t ringrift-p2p | grep 'job differs again.*another command line'");
 }
 
 #[test(part = "recipes")]

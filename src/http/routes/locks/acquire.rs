@@ -7,6 +7,7 @@ use ringrift_proto::time::{Instant, millis_u32, millis_u64};
 use ringrift_wire::{LockOp, LockResult};
 use std::sync::PoisonError;
 use tokio::time::sleep;
+use tracing::warn;
 
 use super::invocations::series_of;
 use super::request::{MIN_TIMEOUT, max_wait};
@@ -20,13 +21,21 @@ const RECONNECT_PERIOD: Duration = Duration::from_millis(500);
 /// The reply to an acquisition.
 pub(super) struct Acquisition {
     pub(super) reply: LockReply,
-    /// Whether only its slot explains why a job is skipped.
-    pub(super) is_from_slot: bool,
+    /// Whether the job's slot has had a run outside the window.
+    pub(super) has_slot_run: bool,
+}
+
+/// Why the node ends an invocation of a job itself.
+pub(super) enum Rejection {
+    /// A later invocation of its series has replaced it.
+    Superseded,
+    /// It would be skipped for another command of this machine.
+    SharedName,
 }
 
 impl From<LockReply> for Acquisition {
     fn from(reply: LockReply) -> Self {
-        Self { reply, is_from_slot: false }
+        Self { reply, has_slot_run: false }
     }
 }
 
@@ -42,38 +51,28 @@ struct JobRequest {
 
 impl JobRequest {
     fn command_for(&self, query: Query, now: Instant) -> LockCommand {
-        let wait = if query.may_queue() { now.until(self.waits_until) } else { Duration::ZERO };
-        let mut command = LockCommand { timeout: self.timeout(now), ..self.command };
+        let timeout = self.command.timeout.saturating_sub(now.since(self.waits_until));
+        let mut command = LockCommand { timeout: timeout.max(MIN_TIMEOUT), ..self.command };
         if let LockOp::Acquire { waited_ms, wait_ms, job, .. } = &mut command.op {
-            let earlier_by = now.since(self.submitted_at) + query.lead;
-            *waited_ms = waited_ms.saturating_add(millis_u64(earlier_by));
-            *wait_ms = millis_u32(wait);
+            *waited_ms = waited_ms.saturating_add(millis_u64(now.since(self.submitted_at)));
+            *wait_ms = millis_u32(now.until(self.waits_until));
             *job = Some(query.invocation);
         }
         command
     }
-
-    fn watch(&self, token: u64, now: Instant) -> LockCommand {
-        let op = LockOp::Watch { token, wait_ms: millis_u32(now.until(self.waits_until)) };
-        LockCommand { op, timeout: self.timeout(now), caller: None, ..self.command }
-    }
-
-    fn timeout(&self, now: Instant) -> Duration {
-        self.command.timeout.saturating_sub(now.since(self.waits_until)).max(MIN_TIMEOUT)
-    }
 }
 
 impl Server {
-    /// Submits an acquisition. Returns `None` if a later invocation of its series supersedes it.
+    /// Submits an acquisition.
     pub(super) async fn acquire(
         &self,
         command: LockCommand,
         call: Option<JobCall>,
-    ) -> Option<Acquisition> {
+    ) -> Result<Acquisition, Rejection> {
         let shared = &self.shared;
-        let Some(call) = call else { return Some(shared.lock_command(command).await.into()) };
+        let Some(call) = call else { return Ok(shared.lock_command(command).await.into()) };
         let Some((key, invocation)) = series_of(&call) else {
-            return Some(self.acquire_job(command, call).await);
+            return self.acquire_job(command, call).await;
         };
 
         let submit = async {
@@ -87,12 +86,16 @@ impl Server {
 
         tokio::select! {
             biased;
-            () = self.invocations.register(key, invocation).superseded() => None,
-            acquisition = submit => Some(acquisition),
+            () = self.invocations.register(key, invocation).superseded() => Err(Rejection::Superseded),
+            result = submit => result,
         }
     }
 
-    async fn acquire_job(&self, command: LockCommand, call: JobCall) -> Acquisition {
+    async fn acquire_job(
+        &self,
+        command: LockCommand,
+        call: JobCall,
+    ) -> Result<Acquisition, Rejection> {
         let shared = &self.shared;
         let submitted_at = (shared.now)();
         let waits_until = submitted_at + max_wait(&command);
@@ -101,28 +104,30 @@ impl Server {
         let mut query = call.first_query();
         loop {
             let reply = shared.lock_command(request.command_for(query, (shared.now)())).await;
-            let Ok((term, Some(result))) = &reply else { return reply.into() };
+            let Ok((_, Some(result))) = &reply else { return Ok(reply.into()) };
 
-            query = match self.next_step(&call, query, result.clone()) {
+            query = match self.next_step(&call, query, result) {
                 NextStep::Ask(next) => next,
-                NextStep::AwaitRelease(_) if (shared.now)() >= waits_until => return reply.into(),
-                NextStep::AwaitRelease(token) => {
-                    let watched = shared.lock_command(request.watch(token, (shared.now)())).await;
-                    if watched.is_err() {
-                        return watched.into();
-                    }
-                    call.first_query()
-                }
-                NextStep::Answer(result) => return Ok((*term, Some(result))).into(),
-                NextStep::AnswerFromSlot(result) => {
-                    return Acquisition { reply: Ok((*term, Some(result))), is_from_slot: true };
+                NextStep::Answer => return Ok(reply.into()),
+                NextStep::AnswerWithSlot => return Ok(Acquisition { reply, has_slot_run: true }),
+                NextStep::RefuseSharedName => {
+                    self.report_shared_name(&call);
+                    return Err(Rejection::SharedName);
                 }
             };
         }
     }
 
-    fn next_step(&self, call: &JobCall, query: Query, result: LockResult) -> NextStep {
+    fn next_step(&self, call: &JobCall, query: Query, result: &LockResult) -> NextStep {
         let mut coverage = self.coverage.lock().unwrap_or_else(PoisonError::into_inner);
         coverage.on_result(call, query, result)
+    }
+
+    /// The caller's failure alone can go unnoticed, because cron's mail often goes nowhere.
+    fn report_shared_name(&self, call: &JobCall) {
+        let name = call.job.lock;
+        let user = call.invocation.user;
+        warn!(%name, %user, "refused a command, because another has the same job name");
+        self.shared.info.shared_names.record_refusal(name, (self.shared.now)());
     }
 }

@@ -30,7 +30,7 @@ use crate::http::known_locks::Unavailable;
 use crate::http::response::HttpResponse;
 use crate::http::server::client::Client;
 use crate::http::server::state::Server;
-use acquire::Acquisition;
+use acquire::{Acquisition, Rejection};
 use request::{PATH_PREFIX, parse_name};
 use response::unavailable;
 pub use service::candidate;
@@ -87,7 +87,7 @@ impl Server {
 
         // Stays open until the grant is recorded, so that a concurrent withdrawal sees either.
         let open_request = shared.locks.open(lock, attempt, command.op);
-        let Acquisition { reply, is_from_slot } = match command.op {
+        let Acquisition { reply, has_slot_run } = match command.op {
             LockOp::Acquire { .. } => {
                 let call = request::job_call(&command, &request, arrival.at)?;
                 // Treat a closed connection as a withdrawal only if the request has a timeout. A client
@@ -103,7 +103,10 @@ impl Server {
                     biased;
                     () = client.closed(), if can_withdraw => Err(response::withdrawn()),
                     reply = self.acquire(command, call) => {
-                        reply.ok_or_else(|| response::superseded(&command, term))
+                        reply.map_err(|rejection| match rejection {
+                            Rejection::Superseded => response::superseded(&command, term),
+                            Rejection::SharedName => response::shared_name(lock),
+                        })
                     }
                 };
                 match reply {
@@ -122,7 +125,7 @@ impl Server {
         if let Some(result) = &result {
             open_request.record_result((shared.now)(), arrival.at, result);
         }
-        Ok(response::from_result(&command, term, result, is_from_slot))
+        Ok(response::from_result(&command, term, result, has_slot_run))
     }
 
     fn new_attempt_id(&self) -> Result<u64, HttpResponse> {

@@ -17,14 +17,14 @@ pub(super) fn from_result(
     command: &LockCommand,
     term: u64,
     result: Option<LockResult>,
-    is_from_slot: bool,
+    has_slot_run: bool,
 ) -> HttpResponse {
     let LockCommand { lock, attempt, .. } = *command;
     let mut body = LockResponse {
         lock: lock.to_string(),
         attempt,
         term,
-        same_slot: is_from_slot,
+        same_slot: has_slot_run,
         is_service: command.candidate.is_some(),
         ..LockResponse::default()
     };
@@ -145,6 +145,16 @@ pub(super) fn superseded(command: &LockCommand, term: Option<u64>) -> HttpRespon
         ..LockResponse::default()
     };
     HttpResponse::json(StatusCode::OK, &body)
+}
+
+/// Refuses to skip a job's command for another one. Clients would take the state `done` for a success.
+pub(super) fn shared_name(lock: LockName) -> HttpResponse {
+    let message = format!(
+        "this command has not run here, because this machine has also invoked another command as \
+         job {lock}. Give each command its own job name. If they are one command whose arguments \
+         change, as with $(date), expand those inside the job, with `sh -c`"
+    );
+    HttpResponse::error(StatusCode::BAD_REQUEST, ErrorCode::SharedName, message)
 }
 
 /// Returns the response to an acquire whose client has closed its connection.

@@ -46,16 +46,37 @@ fn advised_rerun_of_a_job_with_a_wide_window_records_no_run() {
 }
 
 #[test]
-fn each_command_under_one_name_runs_once() {
-    let machine = Machine::new();
-    let run_loop = |options: &str, name: &str, separator: &str| {
-        let call = format!("$P once {options} {name} -- echo $db {separator}");
-        machine.run(&format!("(for db in a b c a b; do {call} done; wait) | sort | xargs")).1
+fn second_command_under_one_name_fails_and_is_reported() {
+    let mut machine = Machine::new();
+    let run_loop = |options: &str, name: &str| {
+        let call = format!("$P once {options} {name} -- echo $db; echo $?");
+        machine.run(&format!("for db in a b a; do {call}; done | xargs"))
     };
-    assert_eq!(run_loop("", "sequential", ";"), "a b c\n");
-    assert_eq!(run_loop("", "parallel", "&"), "a b c\n");
-    assert_eq!(run_loop("--within 30s", "within", ";"), "a\n");
-    assert_eq!(run_loop("--no-retry", "no-retry", ";"), "a\n");
+    assert_eq!(run_loop("--within 30s", "within").1, "a 0 0 0\n");
+    assert_eq!(run_loop("--no-retry", "no-retry").1, "a 0 0 0\n");
+    assert_eq!(run_loop("--force", "forced").1, "a 0 b 0 a 0\n");
+    machine.wait_for_problem("job_name_shared", false);
+
+    let (_, out, log) = run_loop("", "backup");
+    assert_eq!(out, "a 0 64 0\n");
+    assert!(log.contains("has not run here") && log.contains("its own job name"), "{log}");
+    machine.wait_for_problem("job_name_shared", true);
+    let metrics = machine.run("curl -s localhost:8770/metrics").1;
+    assert!(metrics.contains(r#"ringrift_p2p_problem{problem="job_name_shared"} 1"#), "{metrics}");
+    let node = machine.cluster.process(0);
+    wait_for("the node's log", || node.log().contains("same job name").then_some(()));
+}
+
+#[test]
+fn run_without_a_status_is_a_success() {
+    let machine = Machine::new();
+    for fields in [r#""once_within_seconds": 30"#, r#""ended": true, "done": true"#] {
+        let post = format!("curl -fs localhost:8770/locks/bare -d '{{\"attempt\": 1, {fields}}}'");
+        assert_eq!(machine.run(&post).0, 0, "{post}");
+    }
+
+    let jobs = machine.run("$P jobs").1;
+    assert!(jobs.contains("success") && !jobs.contains("never"), "{jobs}");
 }
 
 #[test]
