@@ -18,7 +18,7 @@
 //! | `claim.rs`, `notify.rs` | run `--claim` and `--notify` |
 //! | `addresses.rs` | the virtual IPs of a held lock |
 //! | `wait_display.rs`, `outcome.rs` | explain a wait, and turn the outcome into an exit status |
-//! | `history.rs`, `short_ttl.rs` | warn about a job's history and about a short TTL |
+//! | `history.rs`, `short_ttl.rs`, `stop_timeout.rs` | warn about a job's history, a short TTL, and a container's `--stop-timeout` |
 
 mod acquire;
 mod addresses;
@@ -34,6 +34,7 @@ mod outcome;
 mod relay;
 mod run;
 mod short_ttl;
+mod stop_timeout;
 mod task;
 mod wait_display;
 pub mod watchdog;

@@ -145,7 +145,8 @@ pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, 
     // A unit that fails for another machine's run must say why, but cron should send only one mail.
     let explains_failure = status != 0 && !is_stderr_mailed();
     if response.same_slot {
-        note_about_slot(&format!(
+        // The slot is inferred, so this skip leaves a trace even under cron.
+        note_without_mail(&format!(
             "{message}, for the same slot of its schedule; use --force to run it again"
         ));
     } else if response.repeated {
@@ -164,20 +165,11 @@ pub(super) fn skipped(config: &Config, response: &LockResponse) -> Result<Exit, 
 }
 
 pub(super) fn note_repeated_slot(name: &str) {
-    note_about_slot(&format!(
+    note_without_mail(&format!(
         "running job {name} again: it has already run in this slot of its schedule, but with another \
          command line. If only arguments such as $(hostname) differ, expand them inside the job, \
          with `sh -c`"
     ));
-}
-
-/// The slot is inferred, so its effects leave a trace even under cron, but cause no mail.
-fn note_about_slot(message: &str) {
-    if is_stderr_mailed() {
-        let _no_logger = syslog::info(message);
-    } else {
-        note(message);
-    }
 }
 
 pub(super) fn request_failure(config: &Config, error: RequestError) -> Failure {
@@ -218,6 +210,15 @@ pub(super) fn request_failure(config: &Config, error: RequestError) -> Failure {
 
 pub(super) fn note(text: &str) {
     write_with_timeout(&format!("{text}\n"));
+}
+
+/// Like [`note`], but writes to the system log where cron would mail the text.
+pub(super) fn note_without_mail(text: &str) {
+    if is_stderr_mailed() {
+        let _no_logger = syslog::info(text);
+    } else {
+        note(text);
+    }
 }
 
 /// Returns whether cron may mail standard error, which is neither a terminal nor the journal.

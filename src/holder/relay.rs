@@ -1,6 +1,5 @@
 //! Runs a command under a [watchdog](crate::holder::watchdog), and relays signals to it.
 
-use core::future::ready;
 use core::time::Duration;
 use nix::sys::signal::{SigSet, Signal};
 use ringrift_client::session::{CandidateReport, Outcome, RELEASE_TIMEOUT, Report, Session};
@@ -111,10 +110,10 @@ pub(super) async fn run(
         )));
     }
 
-    if let Some(container) = container
-        && let Err(warning) = container.stop(ready(()), LOCK_TIMEOUT).await
-    {
-        note(&format!("warning: {warning}"));
+    if let Some(container) = container {
+        for warning in container.kill(LOCK_TIMEOUT).await {
+            note(&format!("warning: {warning}"));
+        }
     }
 
     let interrupted = Report { outcome: Outcome::Interrupted, exit_status: Some(code) };

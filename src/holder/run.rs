@@ -15,7 +15,7 @@ use super::relay::{self, Launch, RELAYED, SpareWatchdog};
 use super::wait_display::WaitDisplay;
 use super::watchdog::Ending;
 use super::watchdog::signals::SignalQueue;
-use super::{history, hold, short_ttl};
+use super::{history, hold, short_ttl, stop_timeout};
 use crate::config::KillMode;
 use crate::exit::{Exit, Failure};
 use crate::node_client::block_on;
@@ -48,6 +48,8 @@ pub struct Options {
 /// # Errors
 /// See the exit statuses in the help of `lock` and `once`.
 pub fn run(config: &Config, options: &Options) -> Result<Exit, Failure> {
+    stop_timeout::warn(config, &options.command);
+
     block_on(async {
         let signals = SignalQueue::new(&RELAYED)?;
         let _logs = if config.service.is_some() {

@@ -11,6 +11,7 @@ use super::sandbox::Sandbox;
 use super::setup::service::property;
 use crate::config::Config;
 use crate::process::container::command_line::{AttachedRun, is_docker};
+use crate::work::container::stop_timeout_warning;
 
 /// The `PATH` that systemd gives a service.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -106,20 +107,22 @@ pub(super) fn check_program(
     sandbox.why_not_runnable(&program).map_or(ProgramCheck::Passed, ProgramCheck::Failed)
 }
 
-/// Returns a warning if `command`, the command of `exec`, starts a container that the node cannot stop.
-pub(super) fn container_warning(command: &[impl AsRef<OsStr>], config: &Config) -> Option<String> {
+/// Returns warnings if `command`, the command of `exec`, starts a container that the node cannot stop
+/// as its options ask.
+pub(super) fn container_warnings(command: &[impl AsRef<OsStr>], config: &Config) -> Vec<String> {
+    let mut warnings = Vec::new();
     if let Some(run) = AttachedRun::parse(command) {
-        return Some(run.restart_conflict()?.explanation.to_owned());
+        warnings.extend(run.restart_conflict().map(|conflict| conflict.explanation.to_owned()));
+        warnings.extend(stop_timeout_warning(run, config));
+    } else if command.first().is_some_and(is_docker) && config.hooks.on_lose.is_none() {
+        warnings.push(
+            "killing `docker` does not stop its container, which can then overlap with the next \
+             leader's: use an attached `docker run`, as in \"A coordinator in a container\" in \
+             docs/recipes.md, or stop the container in `hooks.on_lose`"
+                .to_owned(),
+        );
     }
-    if !is_docker(command.first()?) || config.hooks.on_lose.is_some() {
-        return None;
-    }
-    Some(
-        "killing `docker` does not stop its container, which can then overlap with the next \
-         leader's: use an attached `docker run`, as in \"A coordinator in a container\" in \
-         docs/recipes.md, or stop the container in `hooks.on_lose`"
-            .to_owned(),
-    )
+    warnings
 }
 
 #[cfg(test)]
@@ -140,7 +143,23 @@ mod tests {
             let config =
                 crate::config::parse(&format!("voters: [a]\nhooks: {{{hooks}}}")).unwrap().config;
             let words: Vec<&str> = command.split(' ').collect();
-            assert_eq!(container_warning(&words, &config).is_some(), is_expected, "{command}");
+            assert_eq!(!container_warnings(&words, &config).is_empty(), is_expected, "{command}");
+        }
+    }
+
+    #[test]
+    fn advised_grace_period_covers_the_stop_timeout() {
+        let warnings = |hooks: &str| {
+            let text = format!("voters: [a]\nhooks: {{{hooks}}}");
+            let config = crate::config::parse(&text).unwrap().config;
+            container_warnings(&["docker", "run", "--stop-timeout", "60", "app"], &config).concat()
+        };
+        for (hook, allowed, grace) in [("", "14 s", 61), ("on_lose: [/bin/true],", "7.4 s", 121)] {
+            let warning = warnings(hook);
+            assert!(warning.contains(&format!("after {allowed}")), "{warning}");
+            assert!(warning.contains(&format!("`hooks.grace` to {grace}s")), "{warning}");
+            assert_ne!(warnings(&format!("{hook} grace: {}s", grace - 1)), "");
+            assert_eq!(warnings(&format!("{hook} grace: {grace}s")), "");
         }
     }
 

@@ -89,10 +89,11 @@ impl InstalledUnit {
             .any(|pair| names.iter().any(|name| pair[0].ends_with(name)) && pair[1] == "exec")
     }
 
-    /// Returns a warning if the service's command starts a container that nothing stops.
-    pub fn container_warning(&self, config: &Config) -> Option<String> {
-        let words: Vec<&str> = self.command.as_ref()?.split(' ').collect();
-        launch::container_warning(&words, config)
+    /// Returns warnings if the service's command starts a container that the node cannot stop as it should.
+    pub fn container_warnings(&self, config: &Config) -> Vec<String> {
+        let Some(command) = &self.command else { return Vec::new() };
+        let words: Vec<&str> = command.split(' ').collect();
+        launch::container_warnings(&words, config)
     }
 
     /// Returns the environment in which the service runs the node.

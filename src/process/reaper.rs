@@ -18,7 +18,6 @@
 //!    contain none, and the command arrives over the socket. It also ignores signals that are sent
 //!    to a whole unit or terminal.
 
-use core::future::ready;
 use core::time::Duration;
 use ringrift_proto::time::Instant;
 use rustix::process::{
@@ -38,7 +37,7 @@ use std::thread;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::container::command_line::AttachedRun;
-use super::container::{Container, WORK_TIMEOUT, killed_client_warning};
+use super::container::{Container, Controller, WORK_TIMEOUT, killed_client_warning};
 use super::descendants::{self, CONTAINER_REAPER, REAPER, exit_code};
 use super::{home, signals};
 use crate::config::KillMode;
@@ -187,7 +186,7 @@ pub fn run() -> io::Result<()> {
             is_program_terminated: false,
             is_killing: false,
             container: None,
-            warning: None,
+            warnings: Vec::new(),
         };
         let timer = Timer::new()?;
 
@@ -198,10 +197,8 @@ pub fn run() -> io::Result<()> {
         reaper.stop_container(&timer).await;
 
         // A health check's output is its verdict.
-        if job.store.is_some()
-            && let Some(warning) = reaper.warning
-        {
-            write_with_timeout(&format!("warning: {warning}\n"));
+        if job.store.is_some() {
+            print_warnings(&reaper.warnings);
         }
         Ok(())
     })
@@ -222,9 +219,9 @@ struct Reaper {
     /// Whether the kill time has passed or the node is gone.
     is_killing: bool,
     /// The container that the program has been asked to start.
-    container: Option<Container>,
-    /// Why a container may have outlived the program.
-    warning: Option<String>,
+    container: Option<Controller>,
+    /// Which containers have been killed, or may have outlived the program.
+    warnings: Vec<String>,
 }
 
 impl Reaper {
@@ -270,9 +267,7 @@ impl Reaper {
         home::enter(&mut command);
         if let Some(container) = &container {
             // The previous run's reaper may have been killed, or have given up on Docker.
-            if let Err(warning) = container.stop(ready(()), WORK_TIMEOUT).await {
-                write_with_timeout(&format!("warning: {warning}\n"));
-            }
+            print_warnings(&container.kill(WORK_TIMEOUT).await);
             self.receive();
         }
         if self.is_killing || self.kill_at <= SystemClock.now() {
@@ -283,7 +278,7 @@ impl Reaper {
         match spawn_with_default_priority(command.stdin(Stdio::null()).process_group(0)) {
             Ok(child) => {
                 self.program = Some(Pid::from_child(&child));
-                self.container = container;
+                self.container = container.map(Controller::new);
             }
             Err(error) => {
                 // The exit statuses that shells use.
@@ -303,8 +298,14 @@ impl Reaper {
 
             let mut code = None;
             let has_children = descendants::reap(|pid, status| {
-                if self.program == Some(pid) {
-                    code = Some(exit_code(status.exit_status(), status.terminating_signal()));
+                let is_program = self.program == Some(pid);
+                match &mut self.container {
+                    Some(container) if is_program => code = Some(container.on_client_exit(status)),
+                    Some(container) => container.on_child_exit(pid, status),
+                    None if is_program => {
+                        code = Some(exit_code(status.exit_status(), status.terminating_signal()));
+                    }
+                    None => {}
                 }
             });
             if let Some(code) = code {
@@ -322,7 +323,7 @@ impl Reaper {
                 now + KILL_POLL_INTERVAL
             } else {
                 self.terminate();
-                self.kill_at
+                self.kill_at.min(self.tick_container())
             };
 
             // An error here only delays the next check.
@@ -340,13 +341,19 @@ impl Reaper {
             descendants::signal(child, Signal::KILL);
         }
 
-        if self.warning.is_none() {
+        if self.warnings.is_empty() && self.container.is_none() {
             // As the children exit, their own children pass to this process.
             let mut processes = descendants::with_descendants(children);
             processes.extend(descendants::with_descendants(descendants::children()));
-            let known_client = if self.container.is_some() { self.program } else { None };
-            self.warning = killed_client_warning(&processes, known_client);
+            self.warnings.extend(killed_client_warning(&processes));
         }
+    }
+
+    /// Returns when the container needs its next tick.
+    fn tick_container(&mut self) -> Instant {
+        let Some(container) = &mut self.container else { return Instant::NEVER };
+        container.tick();
+        container.next_deadline().map_or(Instant::NEVER, |deadline| Instant::ZERO + deadline)
     }
 
     /// Stops the container, if it has outlived its client. It has until the kill time, as the program had.
@@ -367,15 +374,19 @@ impl Reaper {
                 }
             }
         };
-        if let Err(warning) = container.stop(grace_period, WORK_TIMEOUT).await {
-            self.warning = Some(warning);
-        }
+        self.warnings = container.stop(grace_period, WORK_TIMEOUT).await;
     }
 
     /// Sends SIGTERM to each process group that has not received it yet. Many programs abort at a
     /// second SIGTERM. In [`KillMode::Mixed`], the groups are spared until the program has exited.
     fn terminate(&mut self) {
         let Some(terminated) = &mut self.terminated else { return };
+        if let Some(container) = &mut self.container
+            && !container.request_stop()
+        {
+            return;
+        }
+
         if self.kill_mode == KillMode::Mixed
             && let Some(program) = self.program
         {
@@ -387,7 +398,8 @@ impl Reaper {
         }
 
         for child in descendants::children() {
-            if let Ok(group) = getpgid(Some(child))
+            if !self.container.as_ref().is_some_and(|container| container.is_helper(child))
+                && let Ok(group) = getpgid(Some(child))
                 && terminated.insert(group.as_raw_nonzero().get())
             {
                 descendants::signal(child, Signal::TERM);
@@ -398,6 +410,12 @@ impl Reaper {
     fn reply(&self, bytes: &[u8]) {
         // The node may have died.
         let _ = self.stream.try_write(bytes);
+    }
+}
+
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        write_with_timeout(&format!("warning: {warning}\n"));
     }
 }
 

@@ -86,6 +86,16 @@ pub(crate) fn running_stop_timeout() -> Option<Duration> {
     stop_timeout(&Service::enclosing()?.show("ActiveState,TimeoutStopUSec", TIMEOUT)?)
 }
 
+/// Returns the `TimeoutStopSec=` of the service whose main process this is, if it has such a limit. This
+/// blocks for up to a second.
+pub(crate) fn own_stop_timeout() -> Option<Duration> {
+    let properties = Service::enclosing()?.show("MainPID,TimeoutStopUSec", TIMEOUT)?;
+    if properties.get("MainPID")?.parse() != Ok(std::process::id()) {
+        return None;
+    }
+    parse_duration(properties.get("TimeoutStopUSec")?).ok()
+}
+
 fn stop_timeout(properties: &Properties) -> Option<Duration> {
     if properties.get("ActiveState")? != "deactivating" {
         return None;

@@ -1,6 +1,6 @@
-//! What a starting node does if its command is an attached `docker run`.
+//! What differs if the leader's command is an attached `docker run`.
 
-use core::future::ready;
+use core::time::Duration;
 use ringrift_wire::NodeId;
 use std::ffi::OsString;
 use std::io;
@@ -8,6 +8,8 @@ use std::path::Path;
 use tracing::warn;
 
 use super::WorkCommand;
+use super::deadlines::planned_command_time;
+use crate::config::Config;
 use crate::process::container::command_line::AttachedRun;
 use crate::process::container::{Container, WORK_TIMEOUT};
 
@@ -25,8 +27,22 @@ pub(crate) fn prepare(command: &WorkCommand, me: NodeId, data_dir: &Path) -> io:
         return Ok(());
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-    if let Err(warning) = runtime.block_on(container.stop(ready(()), WORK_TIMEOUT)) {
-        warn!(warning, "cannot stop the container of this node's previous process");
+    for warning in runtime.block_on(container.kill(WORK_TIMEOUT)) {
+        warn!(warning, "stopping the container of this node's previous process");
     }
     Ok(())
+}
+
+/// Returns a warning if a planned stop would not wait for the container's `--stop-timeout`.
+pub(crate) fn stop_timeout_warning(run: AttachedRun, config: &Config) -> Option<String> {
+    run.stop_timeout_warning(planned_command_time(config), |requested| {
+        // `on_lose` gets half of the grace period, and up to a second is reserved for the kill.
+        let shares = if config.hooks.on_lose.is_some() { 2 } else { 1 };
+        let grace = requested * shares + Duration::from_secs(1);
+        format!(
+            "To allow that time, raise `hooks.grace` to {}s on every node. Each failover then takes \
+             about that much longer",
+            grace.as_secs()
+        )
+    })
 }

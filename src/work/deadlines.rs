@@ -3,6 +3,8 @@
 use core::time::Duration;
 use ringrift_proto::time::Instant;
 
+use crate::config::Config;
+
 /// The most that is reserved for a kill while the lease is renewed. A late kill then only delays the
 /// handover.
 const MAX_PLANNED_RESERVE: Duration = Duration::from_secs(1);
@@ -45,6 +47,17 @@ impl Deadlines {
         let end = self.requested.min(self.expiring_lease.unwrap_or(Instant::NEVER));
         now + now.until(end) / 4
     }
+}
+
+/// Returns how long the command has to exit in a planned stop.
+pub(super) fn planned_command_time(config: &Config) -> Duration {
+    let now = Instant::ZERO;
+    let stop = Deadlines { requested: now + config.planned_stop_time(), expiring_lease: None };
+    let kill_at = match config.hooks.on_lose {
+        Some(_) => stop.kill_before_lose_hook_at(now, config.hooks.grace),
+        None => stop.kill_at(now, config.hooks.grace),
+    };
+    now.until(kill_at)
 }
 
 #[cfg(test)]

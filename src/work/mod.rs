@@ -14,7 +14,7 @@
 //! | `hook_runner.rs` | runs one hook at a time |
 //! | `deadlines.rs` | divides the time of a stop between the programs |
 //! | `running.rs` | the node's handle to a running program |
-//! | `container.rs` | stops the container of the node's previous process |
+//! | `container.rs` | stops the container of the node's previous process, and checks its `--stop-timeout` |
 //! | `supervisor/` | the node's parent process, which cleans up if the node dies |
 //!
 //! # Invariants

@@ -44,7 +44,7 @@ startup, as under nohup.
   - Processes that the command leaves behind are stopped before the lock is released, except the daemons of a job that has \
 finished. Those that --linger does not wait for get the grace period to finish, then SIGTERM, then SIGKILL after a second grace period. \
 If SIGTERM was received, they have at least 15s (or --grace) from then, unless the lock expires.
-  - If the command is an attached `docker run`, its container is stopped with it, and --restart always or unless-stopped is refused.
+  - If the command is an attached `docker run`, its container gets its own stop signal in place of SIGTERM and is stopped with it, and --restart always or unless-stopped is refused.
   - RINGRIFT_CLUSTER_AUTH_TOKEN is removed from the command's environment; RINGRIFT_CLUSTER_AUTH_TOKEN_FILE is passed through.
   - An empty file, or a binary for another processor, fails to start with status 126 instead of being run by /bin/sh.
   - A command that stays suspended (Ctrl-Z) until its TTL runs out is killed.

@@ -23,7 +23,7 @@ use super::{Assignment, Ending, launch, tree};
 use crate::config::KillMode;
 use crate::holder::addresses::Addresses;
 use crate::holder::outcome::is_stderr_mailed;
-use crate::process::container::{Container, LOCK_TIMEOUT, killed_client_warning};
+use crate::process::container::{Controller, LOCK_TIMEOUT, killed_client_warning, time_in_unit};
 use crate::process::descendants::{self, exit_code};
 use crate::process::signals::read_proc_sigset;
 use crate::state::stuck_holder;
@@ -44,9 +44,6 @@ const REPORT_AFTER: Duration = Duration::from_secs(55);
 /// The shortest and the longest time between two listings of a job's processes.
 const MIN_CENSUS_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_CENSUS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The end of a unit's `TimeoutStopSec=` that is kept for killing a container.
-const CONTAINER_RESERVE: Duration = Duration::from_secs(2);
 
 pub(super) fn now() -> Duration {
     Duration::from_nanos(SystemClock.now().as_nanos())
@@ -89,7 +86,7 @@ pub(super) struct Driver<'a> {
     unit_kills_daemons: bool,
     has_spared_daemons: bool,
     /// See [`Assignment::container`].
-    container: Option<Container>,
+    container: Option<Controller>,
     has_reported_client: bool,
     /// The processes that have been sent SIGTERM.
     terminated: HashSet<Pid>,
@@ -141,7 +138,7 @@ impl<'a> Driver<'a> {
             work: Vec::new(),
             unit_kills_daemons: false,
             has_spared_daemons: false,
-            container: assignment.container.clone(),
+            container: assignment.container.clone().map(Controller::new),
             has_reported_client: false,
             terminated: HashSet::new(),
             result: None,
@@ -195,14 +192,17 @@ impl<'a> Driver<'a> {
                 self.handle(Event::Gone);
             }
             if let Some(result) = self.result.take() {
-                if let Some(container) = self.container.clone() {
+                if let Some(container) = self.container.take() {
                     addresses.remove();
                     inbox.report_stage(Stage::Stopping);
-                    self.stop_container(&container, timer, inbox, statuses).await;
+                    self.stop_container(container, timer, inbox, statuses).await;
                 }
                 return result;
             }
-            self.learn_unit_deadline(inbox).await;
+            if let Some(container) = &mut self.container {
+                container.tick();
+                self.learn_unit_deadline(inbox).await;
+            }
 
             // A command that is stopping fails its health check, which must not count against this
             // machine.
@@ -219,7 +219,8 @@ impl<'a> Driver<'a> {
             }
 
             let due = self.supervision.next_deadline(checked_at).unwrap_or(Duration::MAX);
-            let due = due.min(self.census_at);
+            let container_due = self.container.as_ref().and_then(Controller::next_deadline);
+            let due = due.min(self.census_at).min(container_due.unwrap_or(Duration::MAX));
             tokio::select! {
                 () = inbox.wait() => {}
                 () = addresses.changed() => {}
@@ -232,7 +233,7 @@ impl<'a> Driver<'a> {
     /// Stops the container if it has outlived its client. The lock is renewed meanwhile.
     async fn stop_container(
         &mut self,
-        container: &Container,
+        container: Controller,
         timer: &Timer,
         inbox: &mut Inbox,
         statuses: &mut UnboundedReceiver<Status>,
@@ -254,7 +255,7 @@ impl<'a> Driver<'a> {
                 }
             }
         };
-        if let Err(warning) = container.stop(grace_period, LOCK_TIMEOUT).await {
+        for warning in container.stop(grace_period, LOCK_TIMEOUT).await {
             self.warnings.print(warning);
         }
     }
@@ -262,15 +263,14 @@ impl<'a> Driver<'a> {
     /// Finds out when systemd gives up on a stop of the unit. Its SIGKILL would miss the container.
     async fn learn_unit_deadline(&mut self, inbox: &mut Inbox) {
         // An earlier signal may have been a reload.
-        if self.container.is_none() || !core::mem::take(&mut inbox.has_new_termination) {
+        if !core::mem::take(&mut inbox.has_new_termination) {
             return;
         }
 
         let stopped_at = now();
         let question = spawn_blocking(enclosing_unit::running_stop_timeout);
         if let Ok(Ok(Some(limit))) = timeout(self.time_until_kill(), question).await {
-            let deadline = stopped_at + limit - CONTAINER_RESERVE.min(limit / 2);
-            self.handle(Event::UnitDeadline(deadline));
+            self.handle(Event::UnitDeadline(stopped_at + time_in_unit(limit)));
         }
     }
 
@@ -292,8 +292,15 @@ impl<'a> Driver<'a> {
 
             let status = exit_code(wait.exit_status(), wait.terminating_signal());
             if self.command.take_if(|command| command.as_raw() == pid.as_raw_pid()).is_some() {
-                command_status = Some(status);
-            } else if self.command.is_none() {
+                command_status = match &mut self.container {
+                    Some(container) => Some(container.on_client_exit(wait)),
+                    None => Some(status),
+                };
+            } else if self.command.is_some() {
+                if let Some(container) = &mut self.container {
+                    container.on_child_exit(pid, wait);
+                }
+            } else {
                 self.has_lost_work_to_hangup |=
                     wait.terminating_signal() == Some(Signal::SIGHUP as i32);
                 if status != 0 && self.work.contains(&pid) && !self.terminated.contains(&pid) {
@@ -306,9 +313,6 @@ impl<'a> Driver<'a> {
 
     async fn on_exit(&mut self, status: u8, inbox: &mut Inbox) {
         self.handle(Event::Exited(status));
-        if let Some(container) = &mut self.container {
-            container.record_client_exit(status);
-        }
 
         let is_job = self.config.job.is_some();
         let mut is_due_to_shutdown = false;
@@ -407,6 +411,13 @@ impl<'a> Driver<'a> {
             // Some programs, such as timeout(1), move to a process group of their own.
             let is_in_group = self.command.is_some_and(|pid| getpgid(Some(pid)) == Ok(self.group));
             self.handle(Event::Signal { signal, is_broadcast, is_in_group });
+
+            // A SIGTERM that the client has received too is no substitute for the container's stop signal.
+            if signal == Signal::SIGTERM
+                && let Some(container) = &mut self.container
+            {
+                container.request_stop();
+            }
         }
 
         if !inbox.is_open {
@@ -427,7 +438,7 @@ impl<'a> Driver<'a> {
                     }
                 }
                 Action::Terminate => self.terminate(),
-                Action::ResetTerminated => self.terminated.clear(),
+                Action::ResetTerminated => self.reset_terminated(),
                 Action::Kill => self.kill(),
                 Action::KillSleeps => self.kill_sleeps(),
                 Action::SpareDaemons => self.has_spared_daemons = true,
@@ -447,11 +458,15 @@ impl<'a> Driver<'a> {
                         self.warnings.print(text);
                     }
                 }
-                Action::ReportKill(time_allowed) => self.warnings.print(format!(
-                    "killed {} under the lock {name}: still running {} after SIGTERM",
-                    tree::describe(&self.processes()),
-                    format_duration(time_allowed)
-                )),
+                Action::ReportKill(time_allowed) => {
+                    let signal = self.container.as_ref().and_then(Controller::last_signal);
+                    self.warnings.print(format!(
+                        "killed {} under the lock {name}: still running {} after {}",
+                        tree::describe(&self.processes()),
+                        format_duration(time_allowed),
+                        signal.as_deref().unwrap_or("SIGTERM")
+                    ));
+                }
                 Action::ReportSurvivors => self.warnings.print(format!(
                     "cannot kill {}; keeping the lock {name} for as long as it runs",
                     tree::describe(&self.processes())
@@ -496,17 +511,21 @@ impl<'a> Driver<'a> {
         if self.has_spared_daemons {
             return self.leftovers().processes(&Kind::ALL);
         }
-        descendants::with_descendants(descendants::children())
+
+        let mut children = descendants::children();
+        if let Some(container) = &self.container {
+            children.retain(|&child| !container.is_helper(child));
+        }
+        descendants::with_descendants(children)
     }
 
     fn kill(&mut self) {
         let processes = self.processes();
         tree::signal(&processes, rustix::process::Signal::KILL);
 
-        let command = self.command.and_then(|pid| Pid::from_raw(pid.as_raw()));
-        let known_client = if self.container.is_some() { command } else { None };
         if !self.has_reported_client
-            && let Some(warning) = killed_client_warning(&processes, known_client)
+            && self.container.is_none()
+            && let Some(warning) = killed_client_warning(&processes)
         {
             self.has_reported_client = true;
             self.warnings.print(warning);
@@ -525,11 +544,20 @@ impl<'a> Driver<'a> {
             && self.command.is_some_and(|command| command.as_raw() != pid.as_raw_pid())
     }
 
+    fn reset_terminated(&mut self) {
+        self.terminated.clear();
+        if let Some(container) = &mut self.container {
+            container.reset_stop();
+        }
+    }
+
     fn terminate(&mut self) {
+        let needs_sigterm = self.container.as_mut().is_none_or(Controller::request_stop);
+
         let mut targets = self.processes();
         targets.retain(|pid| !self.terminated.contains(pid));
         for &pid in &targets {
-            if !self.is_deferred(pid) {
+            if needs_sigterm && !self.is_deferred(pid) {
                 self.terminated.insert(pid);
                 tree::signal(&[pid], rustix::process::Signal::TERM);
             }

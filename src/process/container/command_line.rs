@@ -1,6 +1,9 @@
 //! Recognizes `docker run`, and the options that decide whether its container can be stopped. This
 //! does no I/O.
 
+use core::time::Duration;
+use ringrift_proto::time::format_duration;
+use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::path::Path;
@@ -13,21 +16,31 @@ pub(crate) const DOCKER_OPTIONS: &str =
 const LONG_SWITCHES: &str = "detach disable-content-trust help init interactive no-healthcheck \
     oom-kill-disable privileged publish-all quiet read-only rm sig-proxy tty use-api-socket";
 
-/// The same for its short options, which can be combined, as in `-itd`.
+/// Those that only Podman has, which may be installed as `docker`.
+const PODMAN_SWITCHES: &str = "env-host http-proxy no-hostname no-hosts passwd read-only-tmpfs replace \
+    rmi rootfs tls-verify unsetenv-all";
+
+/// The same for the short options, which can be combined, as in `-itd`.
 const SHORT_SWITCHES: [char; 5] = ['d', 'i', 'P', 'q', 't'];
 
 /// The command line of an attached `docker run`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AttachedRun {
     /// The number of words before the subcommand: the program and its global options.
     pub(super) client_length: usize,
     /// The index of the first word after `run`.
     pub(super) options_start: usize,
     restart: Restart,
+    /// Whether the client passes its signals on to the container.
+    pub(super) forwards_signals: bool,
+    /// Whether `--rm` is given.
+    pub(super) removes_container: bool,
+    /// The time that `--stop-timeout` asks for, which is [`Duration::MAX`] for no limit.
+    pub(crate) stop_timeout: Option<Duration>,
 }
 
 /// When Docker's daemon starts the container again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Restart {
     Never,
     OnFailure,
@@ -59,20 +72,44 @@ impl AttachedRun {
         };
 
         let mut is_detached = false;
-        let mut restart = Restart::Never;
+        let mut run = Self {
+            client_length: words.len() - subcommand.len(),
+            options_start: words.len() - options.len(),
+            restart: Restart::Never,
+            forwards_signals: true,
+            removes_container: false,
+            stop_timeout: None,
+        };
         for (name, value) in run_options(options) {
             match name {
                 "d" | "detach" => is_detached = value.is_none_or(is_true),
-                "restart" => restart = Restart::parse(value.unwrap_or_default()),
+                "restart" => run.restart = Restart::parse(value.unwrap_or_default()),
+                "rm" => run.removes_container = value.is_none_or(is_true),
+                "sig-proxy" => run.forwards_signals = value.is_none_or(is_true),
+                "stop-timeout" => run.stop_timeout = value.and_then(parse_timeout),
                 _ => {}
             }
         }
-        if is_detached {
-            return None;
-        }
+        (!is_detached).then_some(run)
+    }
 
-        let client_length = words.len() - subcommand.len();
-        Some(Self { client_length, options_start: words.len() - options.len(), restart })
+    /// Returns a warning if `--stop-timeout` exceeds `allowed`. `remedy` gets the time that it asks for.
+    pub(crate) fn stop_timeout_warning(
+        self,
+        allowed: Duration,
+        remedy: impl FnOnce(Duration) -> String,
+    ) -> Option<String> {
+        let requested = self.stop_timeout.filter(|&requested| requested > allowed)?;
+        let remedy = match requested {
+            Duration::MAX => {
+                "No setting lifts that limit, so give it a number of seconds".to_owned()
+            }
+            _ => remedy(requested),
+        };
+        Some(format!(
+            "despite `--stop-timeout`, a planned stop can kill the container after {}. {remedy}",
+            format_duration(allowed)
+        ))
     }
 
     pub(crate) const fn restart_conflict(self) -> Option<RestartConflict> {
@@ -135,11 +172,15 @@ fn run_options<'a>(words: &[&'a str]) -> Vec<(&'a str, Option<&'a str>)> {
 
         options.push(match long.split_once('=') {
             Some((name, value)) => (name, Some(value)),
-            None if LONG_SWITCHES.split(' ').any(|name| name == long) => (long, None),
+            None if is_long_switch(long) => (long, None),
             None => (long, words.next()),
         });
     }
     options
+}
+
+fn is_long_switch(option: &str) -> bool {
+    LONG_SWITCHES.split(' ').chain(PODMAN_SWITCHES.split(' ')).any(|name| name == option)
 }
 
 /// Adds the switches of a group such as `itd`. Returns whether the group ends with an option whose
@@ -155,6 +196,12 @@ fn push_short_switches<'a>(
         group = if value.is_some() { "" } else { rest };
     }
     group.len() == 1
+}
+
+/// Parses a number of seconds. A negative one means no limit.
+fn parse_timeout(value: &str) -> Option<Duration> {
+    let seconds: i32 = value.parse().ok()?;
+    Some(u64::try_from(seconds).map_or(Duration::MAX, Duration::from_secs))
 }
 
 /// Parses a boolean as Docker does.
@@ -180,8 +227,8 @@ mod tests {
             ("docker run -d=false app", 1, 2),
             ("docker run -d --detach=0 app", 1, 2),
         ] {
-            let expected = AttachedRun { client_length, options_start, restart: Restart::Never };
-            assert_eq!(parse(line), Some(expected), "{line}");
+            let run = parse(line).expect(line);
+            assert_eq!((run.client_length, run.options_start), (client_length, options_start));
         }
 
         for line in [
@@ -189,6 +236,8 @@ mod tests {
             "docker run --rm -itd app",
             "docker run -dp 80:80 app",
             "docker run -ite A=1 --init=false --name web --detach=True app",
+            "docker run --replace -d app",
+            "docker run --no-hosts --tls-verify --name web --detach app",
             "docker --context run ps",
             "docker compose run app",
             "podman run app",
@@ -197,6 +246,18 @@ mod tests {
         ] {
             assert_eq!(parse(line), None, "{line}");
         }
+    }
+
+    #[test]
+    fn stop_timeout_is_named_only_if_it_is_too_long() {
+        let warning = |options: &str| {
+            let run = parse(&format!("docker run {options}")).unwrap();
+            run.stop_timeout_warning(Duration::from_secs(15), |time| format!("Allow {time:?}"))
+        };
+        assert!(warning("--stop-timeout 16 app").unwrap().ends_with("after 15 s. Allow 16s"));
+        assert!(warning("--stop-timeout=-1 app").unwrap().contains("No setting"));
+        assert_eq!(warning("--stop-timeout 15 app"), None);
+        assert_eq!(warning("app --stop-timeout 60"), None);
     }
 
     #[test]

@@ -66,6 +66,20 @@ impl Ancestry {
     }
 }
 
+/// Returns whether cron or anacron has started this process, behind any programs, or may have because an
+/// ancestor is hidden.
+pub(crate) fn may_descend_from_cron() -> bool {
+    let mut pid = std::os::unix::process::parent_id().cast_signed();
+    while pid > 0 {
+        let Some(ancestor) = stat(pid) else { return true };
+        if is_cron(&ancestor) || ancestor.comm == "anacron" {
+            return true;
+        }
+        pid = ancestor.ppid;
+    }
+    false
+}
+
 fn starter_of(child: &Stat) -> Option<Starter> {
     let Some(parent) = stat(child.ppid) else {
         // `ProtectProc=` hides the system's manager from a service.

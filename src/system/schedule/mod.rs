@@ -18,6 +18,7 @@ mod timer;
 
 use core::time::Duration;
 
+pub(crate) use self::ancestry::may_descend_from_cron;
 use self::ancestry::{Ancestry, Starter};
 
 /// A script that cron or a timer has started longer ago is probably a daemon, whose calls belong to no

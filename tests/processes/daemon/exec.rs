@@ -206,6 +206,45 @@ fn handover_waits_for_a_container_after_the_stop_deadline() {
     }
 }
 
+/// A client whose container is a file, which stops on SIGINT unless the file `stubborn` exists.
+const DOCKER_WITH_SIGINT: &str = r#"#!/bin/sh
+case $* in
+    run*) trap 'echo TERM >>log' TERM; touch container; while [ -e container ]; do sleep 0.05; done ;;
+    ps*) [ ! -e container ] || echo running 1234 ;;
+    *inspect*) echo 1 SIGINT; echo $$ >inspector ;;
+    "kill --signal INT 1234") echo INT >>log; [ -e stubborn ] || rm container ;;
+    "kill 1234") echo KILL >>log; rm container ;;
+esac
+"#;
+
+#[test]
+fn leaders_container_gets_its_stop_signal_and_a_kill_is_logged() {
+    // With a fixed lease, a planned stop has only `hooks.grace`.
+    let mut cluster = on_loopback(1, Timing::LONG);
+    let dir = cluster.dir.path().to_owned();
+    cluster.config.append("hooks.grace: 2s\n");
+    fs::write(dir.join("docker"), DOCKER_WITH_SIGINT).unwrap();
+    fs::set_permissions(dir.join("docker"), Permissions::from_mode(0o755)).unwrap();
+    let options = Node::named(NAMES[0]).exec(&["./docker", "run", "app"]);
+    cluster.start_with(0, cluster.command_of(0, options));
+
+    for signals in ["INT\n", "INT\nINT\nKILL\n"] {
+        wait_for("the end of the inspection", || {
+            let pid: u32 = fs::read_to_string(dir.join("inspector")).ok()?.trim().parse().ok()?;
+            (!Path::new(&format!("/proc/{pid}")).exists()).then_some(())
+        });
+        assert!(cluster.cli(0, &["work", "stop"]).output().unwrap().status.success());
+        assert_eq!(fs::read_to_string(dir.join("log")).unwrap(), signals);
+
+        fs::remove_file(dir.join("inspector")).unwrap();
+        fs::write(dir.join("stubborn"), "").unwrap();
+        cluster.cli(0, &["work", "start", "--timeout", "1s"]).output().unwrap();
+    }
+
+    let log = cluster.process(0).log();
+    assert!(log.contains("after SIGINT") && log.contains("--stop-signal TERM"), "{log}");
+}
+
 /// With an automatic lease, the grace period is 1 s when leadership is lost and 15 s when it is
 /// transferred.
 #[test]

@@ -43,7 +43,7 @@ use crate::config::programs::locate;
 use crate::config::{Config, SERVICE_USER};
 use crate::exit::Failure;
 use crate::install::environment::Environment;
-use crate::install::launch::container_warning;
+use crate::install::launch::container_warnings;
 use crate::install::quoting::as_text;
 use crate::install::sandbox::Sandbox;
 use crate::process::container::command_line::AttachedRun;
@@ -172,7 +172,7 @@ impl WorkPlan {
     pub(super) fn warnings(&self, config: &Config) -> Vec<String> {
         let mut warnings = self.warnings.clone();
         if let Some(drop_in) = &self.drop_in {
-            warnings.extend(container_warning(&drop_in.command, config));
+            warnings.extend(container_warnings(&drop_in.command, config));
         }
         warnings
     }
