@@ -81,9 +81,9 @@ part_recipes() {
   run_tests env PATH="$PWD/target/ray/bin:$PATH" cargo test --test slow recipes::ray:: -- --ignored
 }
 
-# A coordinator in a container, with a real Docker engine on each machine.
+# A coordinator and PostgreSQL in a container, with a real Docker engine on each machine.
 part_docker() {
-  need system_packages docker_engine
+  need system_packages docker_engine postgresql
   test_part docker
 }
 

@@ -43,6 +43,10 @@ provide_docker_engine() {
   command -v docker >/dev/null || apt_install docker-cli
 }
 
+provide_postgresql() {
+  command -v pg_ctlcluster >/dev/null || apt_install postgresql
+}
+
 provide_python_venv() {
   python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv
 }

@@ -1,6 +1,7 @@
 //! The recipe "A coordinator in a container", with a Docker engine inside each machine.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use super::{DROP_INS, Site};
@@ -14,6 +15,9 @@ const RECIPE: &str = "A coordinator in a container";
 
 /// The node's output, which includes the program's. Unlike the journal, it survives a reboot.
 const LOG: &str = "/var/node.log";
+
+/// Gives a holder time to inspect its new container, which nothing shows from outside.
+const INSPECTION: &str = "sleep 2";
 
 /// Saves for two seconds after SIGTERM, and then hangs, so that only Docker can stop it.
 const PROGRAM: &str = r#"
@@ -280,4 +284,95 @@ fn lock_waits_for_a_container_that_outlives_its_daemon() {
 
     machine.run("systemctl start docker; ringrift-p2p lock web -- true");
     assert!(!is_running(&site, 0));
+}
+
+#[test(part = "docker")]
+fn lock_moves_at_once_if_docker_has_stopped_its_container() {
+    let site = single_machine();
+    let machine = &site.machines[0];
+    site.create_cluster("", "");
+    machine.install("myapp", "trap exit TERM; while :; do sleep 600 & wait; done");
+    machine.run(
+        "systemd-run -u holder ringrift-p2p lock web -- \
+             docker run --rm --network host -v /usr/local/bin:/usr/local/bin myapp:1",
+    );
+    wait_for("the container", || is_running(&site, 0).then_some(()));
+
+    // This leaves the socket, through which any request would start the daemon again.
+    machine.run(&format!("{INSPECTION}; systemctl stop docker"));
+    machine.run("ringrift-p2p lock -w 4s web -- true");
+    machine.assert_fails("systemctl is-active docker", "inactive");
+}
+
+#[test(part = "docker")]
+fn stop_timeout_is_compared_with_the_unit_and_the_grace_period() {
+    const RUN: &str = "docker run --rm --stop-timeout 30 --network host myapp:1";
+    let site = single_machine();
+    let machine = &site.machines[0];
+    site.create_cluster("", "");
+
+    machine.run(&format!(
+        "systemd-run -u holder -p TimeoutStopSec=20 ringrift-p2p lock web --grace 30s -- {RUN}"
+    ));
+    machine.wait_until("journalctl -u holder | grep 'after 18 s.*TimeoutStopSec=32'");
+
+    for command in [&format!("setup --user coordinator -- {RUN}"), "check"] {
+        let output = machine.run(&format!("ringrift-p2p {command} 2>&1 | tr -s ' \\n' ' '"));
+        assert!(output.contains("`hooks.grace` to 31s"), "{output}");
+    }
+}
+
+/// Builds the image `postgres`, which runs the machine's own server with the official image's stop signal.
+const BUILD_POSTGRES: &str = r#"
+bin=$(echo /usr/lib/postgresql/*/bin)
+install -d -o postgres /srv/postgres
+runuser -u postgres -- $bin/initdb --no-sync --auth trust --locale C /srv/postgres
+printf 'FROM myapp:1\nSTOPSIGNAL SIGINT\nUSER %s\nCMD ["%s", "-D", "/srv/postgres", "-k", ""]\n' \
+    $(id -u postgres) $bin/postgres | DOCKER_BUILDKIT=0 docker build -t postgres -
+"#;
+
+#[test(part = "docker")]
+fn postgresql_stops_cleanly_despite_an_idle_client() {
+    const PSQL: &str = "psql -h 127.0.0.1 -U postgres -At";
+    const MOUNTS: &str = "-v /usr:/usr:ro -v /lib:/lib:ro -v /etc/passwd:/etc/passwd:ro \
+                          -v /srv/postgres:/srv/postgres";
+    if !Path::new("/usr/bin/pg_ctlcluster").exists() {
+        skip_for_lack_of("PostgreSQL: apt install postgresql");
+    }
+    let site = single_machine();
+    let machine = &site.machines[0];
+    machine.run(BUILD_POSTGRES);
+    let arguments =
+        format!("--user coordinator -- docker run --rm --network host {MOUNTS} postgres");
+    site.create_cluster(&arguments, "");
+
+    // Recovery from a crash empties an unlogged table.
+    machine.wait_until(&format!("{PSQL} -c 'create unlogged table t as select 7'"));
+    machine.run(&format!("systemd-run sh -c 'sleep 600 | {PSQL}'; {INSPECTION}"));
+    machine.run("ringrift-p2p work restart");
+
+    machine.wait_until(&format!("{PSQL} -c 'select 1'"));
+    assert_eq!(machine.run(&format!("{PSQL} -c 'table t'")), "7");
+}
+
+#[test(part = "docker")]
+fn script_around_docker_run_is_stopped_by_the_recipes_hook() {
+    const SCRIPT: &str =
+        "docker rm -f coordinator; docker run --name coordinator --network host myapp:1";
+    let site = single_machine();
+    let machine = &site.machines[0];
+    machine.install("wrapper", SCRIPT);
+    site.create_cluster("--user coordinator -- /usr/local/bin/wrapper", "");
+    let hook = Markdown::read("docs/recipes.md").section(RECIPE).block_with("yaml", "on_lose");
+    machine.run(&format!("cat >>/etc/ringrift/distributed_hosts.yaml <<'END'\n{hook}\nEND"));
+    machine.paste(&recipe_block("ExecStopPost"));
+
+    for stop in ["ringrift-p2p work stop", "systemctl kill -s KILL ringrift-p2p"] {
+        machine.wait_until("ringrift-p2p work start");
+        let id = wait_for("the container", || {
+            Some(machine.run("docker ps --quiet")).filter(|id| !id.is_empty())
+        });
+        machine.run(stop);
+        machine.wait_until(&format!("! docker ps --quiet | grep {id}"));
+    }
 }
