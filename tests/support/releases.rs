@@ -8,7 +8,7 @@ use crate::harness::skip_for_lack_of;
 use crate::target::Target;
 
 /// The release from which a cluster can be upgraded. `tests/releases` has its commit.
-pub const PREVIOUS_RELEASE: &str = "2.1.0";
+pub const PREVIOUS_RELEASE: &str = "2.2.0";
 
 /// Returns the binary of the previous release. Skips the test if it has not been built.
 pub fn previous_binary() -> PathBuf {

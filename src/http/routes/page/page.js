@@ -882,7 +882,7 @@
 
   const unixClock = unix => clock(new Date(1000 * unix));
 
-  const needsAttention = job => hasFailed(job.runs[0]) || job.overdue === true;
+  const needsAttention = job => hasFailed(job.runs[0]) || job.overdue;
 
   function runState(run, isOverdue) {
     let label = humanize(run.outcome);
