@@ -3,7 +3,7 @@
 use std::fs;
 use tempfile::TempDir;
 
-use support::bridge::{Bridge, bridged_hosts};
+use support::bridge::{Bridge, SUBNET_PREFIX, bridged_hosts};
 use support::harness::{needs, needs_root};
 use support::net::Net;
 use support::systemd::machine::Machine;
@@ -12,6 +12,15 @@ use support::wait_for;
 
 pub(super) const CONFIG: &str = "/etc/ringrift/distributed_hosts.yaml";
 pub(super) const SETUP: &str = "/tmp/dist/ringrift-p2p setup";
+
+/// Starts sshd, and has each login record the agent that it has been given.
+const START_SSHD: &str = r#"
+usermod -p '*' admin
+echo 'echo "$SSH_AUTH_SOCK" >>~/agents' >~admin/.ssh/rc
+ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/test_key
+mkdir -p /run/sshd
+systemd-run --unit test-sshd /usr/sbin/sshd -D -f /dev/null -h /etc/ssh/test_key -o 'Subsystem sftp internal-sftp'
+"#;
 
 /// The machines `a` to `e`, followed by `w1` and so on. In a cluster, `a` to `c` are the voters, and
 /// the others are standbys.
@@ -55,6 +64,30 @@ impl Site {
         let token = a.run("ringrift-p2p invite --quiet");
         for machine in &self.machines[1..] {
             machine.run(&format!("{SETUP} --join {token} {arguments}"));
+        }
+    }
+
+    /// Lets the user `admin` on `a` log in to `servers` by name.
+    pub(super) fn enable_ssh(&self, servers: &[Machine]) {
+        needs(&["ssh", "sshd"]);
+        let a = &self.machines[0];
+        let mut config = "StrictHostKeyChecking accept-new\nForwardAgent yes\n".to_owned();
+        for (machine, host) in self.machines.iter().zip(1..) {
+            if servers.iter().any(|server| server.name == machine.name) {
+                config += &format!("Host {}\n  HostName {SUBNET_PREFIX}{host}\n", machine.name);
+            }
+        }
+        let public_key = a.paste(&format!(
+            "mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; echo '{config}' >.ssh/config
+             cat .ssh/id_ed25519.pub"
+        ));
+
+        for server in servers {
+            server.run(&format!(
+                "mkdir -p ~admin/.ssh; echo '{public_key}' >~admin/.ssh/authorized_keys"
+            ));
+            server.run(START_SSHD);
+            a.wait_until(&format!("runuser -u admin -- ssh -n {} sudo -n true", server.name));
         }
     }
 

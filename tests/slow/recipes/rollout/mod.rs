@@ -6,9 +6,7 @@ mod records;
 mod times;
 
 use super::site::{CONFIG, SETUP, Site};
-use support::bridge::SUBNET_PREFIX;
 use support::documents::Markdown;
-use support::harness::needs;
 use support::systemd::coordinator::{self, running_version, start_count};
 use support::systemd::machine::Machine;
 use support::wait_for;
@@ -18,34 +16,9 @@ const PAGE: &str = "docs/changes.md";
 const HEALTH_CHECK: &str =
     r#"health: {http: "http://localhost:8000/health", interval: 1s, start_period: 6s}"#;
 
-/// Starts sshd, and has each login record the agent that it has been given.
-const START_SSHD: &str = r#"
-usermod -p '*' admin
-echo 'echo "$SSH_AUTH_SOCK" >>~/agents' >~admin/.ssh/rc
-ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/test_key
-mkdir -p /run/sshd
-systemd-run --unit test-sshd /usr/sbin/sshd -D -f /dev/null -h /etc/ssh/test_key
-"#;
-
-/// Lets the user `admin` on `a` log in to the other machines by name. `a` itself runs no sshd.
+/// Lets the user `admin` on `a` log in to the other machines. `a` itself runs no sshd.
 fn enable_ssh(site: &Site) {
-    needs(&["ssh", "sshd"]);
-    let [a, others @ ..] = &site.machines[..] else { unreachable!() };
-    let mut config = "StrictHostKeyChecking accept-new\nForwardAgent yes\n".to_owned();
-    for (machine, host) in others.iter().zip(2..) {
-        config += &format!("Host {}\n  HostName {SUBNET_PREFIX}{host}\n", machine.name);
-    }
-    let public_key = a.paste(&format!(
-        "mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; echo '{config}' >.ssh/config
-         cat .ssh/id_ed25519.pub"
-    ));
-
-    for machine in others {
-        machine
-            .run(&format!("mkdir ~admin/.ssh; echo '{public_key}' >~admin/.ssh/authorized_keys"));
-        machine.run(START_SSHD);
-        a.wait_until(&format!("runuser -u admin -- ssh -n {} sudo -n true", machine.name));
-    }
+    site.enable_ssh(&site.machines[1..]);
 }
 
 /// Creates a cluster whose leader runs the coordinator.
