@@ -25,3 +25,4 @@ mod redis_reboots;
 mod redis_voters;
 mod rollout;
 mod site;
+mod upgrading;
