@@ -16,10 +16,16 @@ pub(super) fn warn(config: &Config, command: &[OsString]) {
         return;
     }
 
+    // A job is never moved, and SIGTERM sets no deadline for its first process.
+    let condition = match config.job {
+        Some(_) => "For a job, that happens only if `docker` exits before its container. ",
+        None => "",
+    };
+
     let mut warnings = Vec::new();
     warnings.extend(run.stop_timeout_warning(config.grace.unwrap_or(STOP_GRACE), |requested| {
         format!(
-            "To allow that time, use `--grace {}s`, and raise any `--ttl` by as much. Each failover then \
+            "{condition}To allow that time, use `--grace {}s`, and raise any `--ttl` by as much. Each failover then \
              takes about that much longer",
             requested.as_secs()
         )

@@ -152,9 +152,10 @@ impl Controller {
     }
 
     fn start(&mut self, request: &Request) {
-        let Container { client, filter, .. } = &self.container;
+        let client = &self.container.client;
         let mut command = Command::new(&client[0]);
-        home::adjust_environment(command.args(&client[1..]).args(request.arguments(filter)));
+        command.args(&client[1..]).args(request.arguments(&self.container));
+        home::adjust_environment(&mut command);
         // Keep the client away from the terminal.
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).process_group(0);
 
@@ -211,7 +212,7 @@ impl Controller {
 fn kill_warning(id: &str, after: Option<&StopSignal>) -> String {
     match after {
         None => {
-            format!("killed the container {id} without a grace period")
+            format!("killed the container {id}, which had outlived its client")
         }
         Some(signal) if signal.is_sigterm() => {
             format!("killed the container {id}, which was still running after SIGTERM")

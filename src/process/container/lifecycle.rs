@@ -66,7 +66,7 @@ pub(super) enum Action {
         id: String,
         pid: i32,
     },
-    /// Warn that this container has been killed, after this signal or without any.
+    /// Warn that this container has been killed, after this signal if one is known.
     ReportKill {
         id: String,
         after: Option<StopSignal>,
@@ -236,6 +236,10 @@ impl Lifecycle {
         self.actions.push(action);
     }
 
+    fn report_kill(&mut self, id: String) {
+        self.actions.push(Action::ReportKill { id, after: self.last_signal.clone() });
+    }
+
     fn on_stop_requested(&mut self, now: Duration) {
         if self.stage != Stage::Attached || self.is_stop_requested {
             return;
@@ -253,6 +257,11 @@ impl Lifecycle {
             Stage::Stopping { .. } | Stage::Killing { .. }
                 if is_cgroup_empty && self.cannot_start_again() =>
             {
+                // The processes die before Docker replies.
+                if let Some((Request::Kill(id) | Request::ForceStop(id), _)) = self.request.clone()
+                {
+                    self.report_kill(id);
+                }
                 return self.finish(now, Action::Confirm);
             }
             Stage::Killing { deadline } if now >= deadline => {
@@ -270,8 +279,10 @@ impl Lifecycle {
     }
 
     fn start(&mut self, now: Duration, request: Request) {
-        if let Request::Signal(_, signal) = &request {
-            self.last_signal = Some(signal.clone());
+        match &request {
+            Request::Signal(_, signal) => self.last_signal = Some(signal.clone()),
+            Request::Stop(id) => self.last_signal = self.stop_signals.get(id).cloned(),
+            _ => {}
         }
         self.request = Some((request.clone(), now));
         self.actions.push(Action::Start(request));
@@ -287,7 +298,7 @@ impl Lifecycle {
 
     /// The image cannot tell the stop signal in advance, because `docker run` may have to pull it.
     fn next_attached_request(&self) -> Option<Request> {
-        let Some(id) = self.own_id.clone() else { return Some(Request::List) };
+        let Some(id) = self.own_id.clone() else { return Some(Request::Find) };
         let Some(signal) = self.stop_signals.get(&id) else { return Some(Request::Inspect(id)) };
 
         // Clients differ in which signals they forward. Left alone, each passes on the container's last
@@ -333,7 +344,7 @@ impl Lifecycle {
             // Only this makes Podman notice that the container's processes have been killed already.
             (Request::Kill(id), None) => self.start(now, Request::ForceStop(id)),
             (Request::Kill(id) | Request::ForceStop(id), Some(_)) => {
-                self.actions.push(Action::ReportKill { id, after: self.last_signal.clone() });
+                self.report_kill(id);
                 self.finish_container(now);
             }
             (_, reply) => {
@@ -345,7 +356,7 @@ impl Lifecycle {
 
     fn on_attached_reply(&mut self, now: Duration, request: Request, reply: Option<String>) {
         let has_progressed = match (request, reply) {
-            (Request::List, Some(listing)) => {
+            (Request::Find, Some(listing)) => {
                 let mut containers = parse_listing(&listing).into_iter();
                 let running = containers.find(|(_, state)| *state == State::Running);
                 self.own_id = running.map(|(id, _)| id);

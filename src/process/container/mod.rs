@@ -46,30 +46,32 @@ pub(crate) const UNIT_RESERVE: Duration = Duration::from_secs(2);
 pub struct Container {
     /// The program and its global options, which select the daemon.
     client: Vec<OsString>,
-    /// The filter for the container's label.
+    /// The filter for the owner's label.
     filter: String,
+    /// The filter for a label that no earlier run of this owner has.
+    run_filter: String,
     /// When the command was about to start, on the boot clock.
     labelled_at: Duration,
     run: AttachedRun,
 }
 
 impl Container {
-    /// Adds a label to `command` if that is an attached `docker run`. Commands that may run at the
+    /// Adds labels to `command` if that is an attached `docker run`. Commands that may run at the
     /// same time must have different owners.
     pub(crate) fn label(command: &mut Vec<OsString>, owner: &str) -> Option<Self> {
         let run = AttachedRun::parse(command)?;
         // Unlike a name or an ID file, a label cannot collide with the user's own options.
         let filter = format!("label=ringrift.owner={owner}");
-        command.insert(run.options_start, format!("--{filter}").into());
-        Some(Self {
-            client: command[..run.client_length].to_vec(),
-            filter,
-            labelled_at: uptime(),
-            run,
-        })
+        let labelled_at = uptime();
+        let run_filter = format!("label=ringrift.run={owner}:{}", labelled_at.as_nanos());
+        let labels = [&filter, &run_filter].map(|label| format!("--{label}").into());
+        command.splice(run.options_start..run.options_start, labels);
+
+        let client = command[..run.client_length].to_vec();
+        Some(Self { client, filter, run_filter, labelled_at, run })
     }
 
-    /// Like [`Self::label`], for the leader's command. The label is the same in every term, so that a
+    /// Like [`Self::label`], for the leader's command. The owner is the same in every term, so that a
     /// node finds what its previous process has left.
     pub(crate) fn label_work(
         command: &mut Vec<OsString>,
@@ -108,4 +110,23 @@ pub(crate) fn killed_client_warning(killed: &[Pid]) -> Option<String> {
          `docker ps`, and stop it. A container is stopped automatically only if the command itself is \
          `docker run`, without a script or wrapper"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::request::Request;
+    use super::*;
+
+    /// The previous run's container may still be there, if Docker has not confirmed its stop.
+    #[test]
+    fn leaders_run_finds_only_its_own_container_but_stops_any() {
+        let [first, second] = [(); 2].map(|()| {
+            let mut command = ["docker", "run", "app"].map(OsString::from).to_vec();
+            let container = Container::label_work(&mut command, "a", Path::new("/data")).unwrap();
+            assert!(command.contains(&format!("--{}", container.run_filter).into()));
+            container
+        });
+        assert_ne!(Request::Find.arguments(&first), Request::Find.arguments(&second));
+        assert_eq!(Request::List.arguments(&first), Request::List.arguments(&second));
+    }
 }

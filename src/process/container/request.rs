@@ -3,6 +3,8 @@
 use core::fmt;
 use nix::sys::signal::Signal;
 
+use super::Container;
+
 /// A timeout for `docker stop` that never ends. Older versions of Podman reject -1.
 const NEVER: &str = "31536000";
 
@@ -13,8 +15,10 @@ const SIGRTMAX: i32 = 64;
 /// One run of the client. Each string is a container's ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Request {
-    /// Lists the latest containers with the label, newest first. See [`parse_listing`].
+    /// Lists the latest containers with the owner's label, newest first. See [`parse_listing`].
     List,
+    /// Like `List`, but without the containers of the owner's earlier runs.
+    Find,
     /// See [`Details::parse`].
     Inspect(String),
     Signal(String, StopSignal),
@@ -29,13 +33,14 @@ pub(super) enum Request {
 }
 
 impl Request {
-    /// Returns the client's arguments. `filter` selects the containers with the label.
-    pub(super) fn arguments<'a>(&'a self, filter: &'a str) -> Vec<&'a str> {
+    /// Returns the client's arguments.
+    pub(super) fn arguments<'a>(&'a self, container: &'a Container) -> Vec<&'a str> {
+        // Without `--rm`, the exited containers of earlier runs could overflow the pipe.
+        let list =
+            |filter| vec!["ps", "--last=10", "--filter", filter, "--format", "{{.State}} {{.ID}}"];
         match self {
-            // Without `--rm`, the exited containers of earlier runs could overflow the pipe.
-            Self::List => {
-                vec!["ps", "--last=10", "--filter", filter, "--format", "{{.State}} {{.ID}}"]
-            }
+            Self::List => list(&container.filter),
+            Self::Find => list(&container.run_filter),
             Self::Inspect(id) => {
                 vec![
                     "container",

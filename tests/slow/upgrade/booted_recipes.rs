@@ -82,7 +82,7 @@ fn services_and_jobs_of_the_previous_release_keep_working() {
     }
     machine.run("systemctl start nightly.service; ls /run/nightly");
 
-    // The upgrade steps say to recreate the container, which reads the variables only then.
+    // A container reads the variables only when it is created.
     let docker = "podman rm --force --ignore web; docker() { podman \"$@\"; }";
     old.expect_instances(&format!("{docker}\n{}", old.recipe("Docker", "sh")), 1);
     assert_eq!(machine.run(&format!("echo $(ps -o uid= -p $({FIND_MYAPP}))")), "1000");

@@ -24,7 +24,7 @@ impl Scenario {
     /// Returns a scenario in which the container `c` has been inspected, and has run for a while.
     fn running(options: &str, stop_signal: &str) -> Self {
         let mut scenario = Self::new(options);
-        assert_eq!(scenario.advance(500), [Start(Request::List)]);
+        assert_eq!(scenario.advance(500), [Start(Request::Find)]);
         assert_eq!(scenario.reply("exited old\nrunning c"), [Start(Request::Inspect(id()))]);
         let found = Action::FindCgroup { id: id(), pid: 7 };
         assert_eq!(scenario.reply(&format!("7 {stop_signal}")), [found]);
@@ -119,7 +119,7 @@ fn stop_signal_is_sent_once_for_each_stop() {
 fn early_stop_begins_with_sigterm() {
     for (stop_signal, follow_up) in [("SIGTERM", None), ("SIGINT", Some(signal("INT")))] {
         let mut scenario = Scenario::new("");
-        assert_eq!(scenario.handle(Event::StopRequested), [Start(Request::List)]);
+        assert_eq!(scenario.handle(Event::StopRequested), [Start(Request::Find)]);
         assert!(scenario.lifecycle.needs_sigterm());
 
         scenario.reply("running c");
@@ -131,9 +131,9 @@ fn early_stop_begins_with_sigterm() {
 fn inspection_waits_for_a_pull_and_ends_with_the_client() {
     let mut scenario = Scenario::new("");
     assert_eq!(scenario.advance(499), []);
-    assert_eq!(scenario.advance(1), [Start(Request::List)]);
+    assert_eq!(scenario.advance(1), [Start(Request::Find)]);
     assert_eq!(scenario.reply("created c"), []);
-    assert_eq!(scenario.advance(500), [Start(Request::List)]);
+    assert_eq!(scenario.advance(500), [Start(Request::Find)]);
 
     assert_eq!(scenario.handle(Event::ClientExited(Some(0))), [Cancel]);
     assert_eq!(scenario.advance(10_000), []);
@@ -181,6 +181,27 @@ fn newest_container_is_stopped_although_it_has_exited() {
     assert_eq!(scenario.exit(Some(0)), [Start(Request::List)]);
     assert_eq!(scenario.reply("exited c\nexited old"), [Start(Request::Stop(id()))]);
     assert_eq!(scenario.reply(""), [Confirm]);
+}
+
+#[test]
+fn kill_of_a_restarted_container_names_its_stop_signal() {
+    let mut scenario = Scenario::running("", "SIGINT");
+    scenario.exit(Some(0));
+    scenario.reply("exited c");
+    scenario.handle(Event::GracePeriodEnded);
+    scenario.reply("running c");
+    assert_eq!(scenario.reply(""), [report_kill(Some("INT")), Confirm]);
+}
+
+#[test]
+fn kill_is_reported_if_the_cgroup_empties_before_docker_replies() {
+    let mut scenario = Scenario::running("--rm", "");
+    scenario.exit(Some(125));
+    scenario.handle(Event::GracePeriodEnded);
+    assert_eq!(scenario.reply("running c"), [Start(Request::Kill(id()))]);
+
+    scenario.is_cgroup_empty = true;
+    assert_eq!(scenario.advance(1), [report_kill(None), Cancel, Confirm]);
 }
 
 #[test]
