@@ -334,8 +334,8 @@ printf 'FROM myapp:1\nSTOPSIGNAL SIGINT\nUSER %s\nCMD ["%s", "-D", "/srv/postgre
 #[test(part = "docker")]
 fn postgresql_stops_cleanly_despite_an_idle_client() {
     const PSQL: &str = "psql -h 127.0.0.1 -U postgres -At";
-    const MOUNTS: &str = "-v /usr:/usr:ro -v /lib:/lib:ro -v /etc/passwd:/etc/passwd:ro \
-                          -v /srv/postgres:/srv/postgres";
+    const MOUNTS: &str = "-v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro \
+                          -v /etc/passwd:/etc/passwd:ro -v /srv/postgres:/srv/postgres";
     if !Path::new("/usr/bin/pg_ctlcluster").exists() {
         skip_for_lack_of("PostgreSQL: apt install postgresql");
     }
