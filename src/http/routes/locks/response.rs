@@ -150,9 +150,9 @@ pub(super) fn superseded(command: &LockCommand, term: Option<u64>) -> HttpRespon
 /// Refuses to skip a job's command for another one. Clients would take the state `done` for a success.
 pub(super) fn shared_name(lock: LockName) -> HttpResponse {
     let message = format!(
-        "this command has not run here, because this machine has also invoked another command as \
-         job {lock}. Give each command its own job name. If they are one command whose arguments \
-         change, as with $(date), expand those inside the job, with `sh -c`"
+        "this command has not run here this time, because this machine has also invoked another command \
+         as job {lock}. Give each command its own job name. If only arguments such as $(date) differ, \
+         expand them inside the job, with `sh -c`. To run a corrected command now, use --force"
     );
     HttpResponse::error(StatusCode::BAD_REQUEST, ErrorCode::SharedName, message)
 }
