@@ -16,6 +16,8 @@ use super::yaml::ToValue;
 /// The default `grace` with an automatic lease. Each lease is extended by the grace period.
 const AUTO_GRACE: Duration = Duration::from_secs(1);
 
+pub(crate) const MAX_GRACE: Duration = HOUR;
+
 /// Maximum length of a command, including the program.
 const MAX_WORDS: usize = 256;
 
@@ -33,7 +35,7 @@ group! {
         deadline: Duration = short_duration(ms(10)..=HOUR), or seconds(30);
         /// Time allowed for stopping leader work (`on_lose`, the `exec` command) when the leader is
         /// losing its lease.
-        grace: Duration = short_duration(ms(10)..=HOUR), or AUTO_GRACE, "1 s, or a quarter of a fixed lease";
+        grace: Duration = short_duration(ms(10)..=MAX_GRACE), or AUTO_GRACE, "1 s, or a quarter of a fixed lease";
         /// Which processes of the `exec` command [get SIGTERM](../hooks.md#how-work-is-stopped): its
         /// process group with `control-group`, or at first only the command itself with `mixed`.
         kill_mode: KillMode = kill_mode();

@@ -105,6 +105,7 @@ pub use gossip::{GossipConfig, PlaintextPolicy};
 pub(crate) use health::check_port;
 pub use health::{HealthCheck, Probe, missing_scheme};
 pub use health_url::HealthUrl;
+pub(crate) use hooks::MAX_GRACE;
 pub use hooks::{Hooks, KillMode};
 pub use hosts::{Host, names_a_gpu};
 pub use http::{ADMIN_GROUP, HttpConfig};

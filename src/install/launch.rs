@@ -154,7 +154,8 @@ mod tests {
             let config = crate::config::parse(&text).unwrap().config;
             container_warnings(&["docker", "run", "--stop-timeout", "60", "app"], &config).concat()
         };
-        for (hook, allowed, grace) in [("", "14 s", 61), ("on_lose: [/bin/true],", "7.4 s", 121)] {
+        for (hook, allowed, grace) in [("", "14.8 s", 61), ("on_lose: [/bin/true],", "7.4 s", 121)]
+        {
             let warning = warnings(hook);
             assert!(warning.contains(&format!("after {allowed}")), "{warning}");
             assert!(warning.contains(&format!("`hooks.grace` to {grace}s")), "{warning}");

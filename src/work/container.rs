@@ -1,6 +1,5 @@
 //! What differs if the leader's command is an attached `docker run`.
 
-use core::time::Duration;
 use ringrift_wire::NodeId;
 use std::ffi::OsString;
 use std::io;
@@ -8,8 +7,8 @@ use std::path::Path;
 use tracing::warn;
 
 use super::WorkCommand;
-use super::deadlines::planned_command_time;
-use crate::config::Config;
+use super::deadlines::{MAX_PLANNED_RESERVE, planned_command_time};
+use crate::config::{Config, MAX_GRACE};
 use crate::process::container::command_line::AttachedRun;
 use crate::process::container::{Container, WORK_TIMEOUT};
 
@@ -35,10 +34,12 @@ pub(crate) fn prepare(command: &WorkCommand, me: NodeId, data_dir: &Path) -> io:
 
 /// Returns a warning if a planned stop would not wait for the container's `--stop-timeout`.
 pub(crate) fn stop_timeout_warning(run: AttachedRun, config: &Config) -> Option<String> {
-    run.stop_timeout_warning(planned_command_time(config), |requested| {
-        // `on_lose` gets half of the grace period, and up to a second is reserved for the kill.
-        let shares = if config.hooks.on_lose.is_some() { 2 } else { 1 };
-        let grace = requested * shares + Duration::from_secs(1);
+    // `on_lose` gets half of the grace period, and up to a second is reserved for the kill.
+    let shares = if config.hooks.on_lose.is_some() { 2 } else { 1 };
+    let longest = (MAX_GRACE - MAX_PLANNED_RESERVE) / shares;
+
+    run.stop_timeout_warning(planned_command_time(config), longest, |requested| {
+        let grace = requested * shares + MAX_PLANNED_RESERVE;
         format!(
             "To allow that time, raise `hooks.grace` to {}s on every node. Each failover then takes \
              about that much longer",

@@ -7,7 +7,7 @@ use crate::config::Config;
 
 /// The most that is reserved for a kill while the lease is renewed. A late kill then only delays the
 /// handover.
-const MAX_PLANNED_RESERVE: Duration = Duration::from_secs(1);
+pub(super) const MAX_PLANNED_RESERVE: Duration = Duration::from_secs(1);
 
 /// The stop deadline once this node is no longer the leader, which leaves no time for anything.
 pub(super) const LEADERSHIP_LOST: Instant = Instant::ZERO;

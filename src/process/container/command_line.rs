@@ -2,7 +2,6 @@
 //! does no I/O.
 
 use core::time::Duration;
-use ringrift_proto::time::format_duration;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -93,22 +92,26 @@ impl AttachedRun {
         (!is_detached).then_some(run)
     }
 
-    /// Returns a warning if `--stop-timeout` exceeds `allowed`. `remedy` gets the time that it asks for.
+    /// Returns a warning if `--stop-timeout` exceeds `allowed`. `remedy` gets the time that it asks for,
+    /// unless that exceeds `longest`, the most that any setting allows.
     pub(crate) fn stop_timeout_warning(
         self,
         allowed: Duration,
+        longest: Duration,
         remedy: impl FnOnce(Duration) -> String,
     ) -> Option<String> {
         let requested = self.stop_timeout.filter(|&requested| requested > allowed)?;
-        let remedy = match requested {
-            Duration::MAX => {
-                "No setting lifts that limit, so give it a number of seconds".to_owned()
-            }
-            _ => remedy(requested),
+        let remedy = if requested > longest {
+            format!(
+                "No setting allows more than {} s, so lower `--stop-timeout`",
+                longest.as_secs()
+            )
+        } else {
+            remedy(requested)
         };
         Some(format!(
-            "despite `--stop-timeout`, a planned stop can kill the container after {}. {remedy}",
-            format_duration(allowed)
+            "despite `--stop-timeout`, a planned stop can kill the container after {} s. {remedy}",
+            allowed.as_millis() as f64 / 1e3
         ))
     }
 
@@ -252,9 +255,11 @@ mod tests {
     fn stop_timeout_is_named_only_if_it_is_too_long() {
         let warning = |options: &str| {
             let run = parse(&format!("docker run {options}")).unwrap();
-            run.stop_timeout_warning(Duration::from_secs(15), |time| format!("Allow {time:?}"))
+            let [allowed, longest] = [15, 100].map(Duration::from_secs);
+            run.stop_timeout_warning(allowed, longest, |time| format!("Allow {time:?}"))
         };
         assert!(warning("--stop-timeout 16 app").unwrap().ends_with("after 15 s. Allow 16s"));
+        assert!(warning("--stop-timeout 101 app").unwrap().contains("No setting"));
         assert!(warning("--stop-timeout=-1 app").unwrap().contains("No setting"));
         assert_eq!(warning("--stop-timeout 15 app"), None);
         assert_eq!(warning("app --stop-timeout 60"), None);

@@ -219,7 +219,8 @@ fn kill_warning(id: &str, after: Option<&StopSignal>) -> String {
         }
         Some(signal) => format!(
             "killed the container {id}, which was still running after {signal}, its stop signal. If \
-             its program expects SIGTERM, add `--stop-signal TERM` to `docker run`"
+             its program was still saving, it needs a longer grace period. If it handles only SIGTERM, add \
+             `--stop-signal TERM` to `docker run`"
         ),
     }
 }

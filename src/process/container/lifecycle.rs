@@ -30,6 +30,9 @@ const STARTUP_PERIOD: Duration = Duration::from_secs(2);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A signal that is this recent when the client is killed may not have reached the container.
+const DELIVERY_TIME: Duration = Duration::from_millis(100);
+
 /// The status with which the client exits if it loses the daemon, or cannot start the container.
 const CLIENT_FAILURE: u8 = 125;
 
@@ -112,6 +115,7 @@ pub(super) struct Lifecycle {
     is_stop_requested: bool,
     /// The latest signal that has been sent, whether or not it has arrived yet.
     last_signal: Option<StopSignal>,
+    stop_requested_at: Duration,
     /// The client's exit status, unless it has died of a signal.
     client_status: Option<u8>,
     /// Whether a daemon that refuses is waited for beyond [`RESTART_TIMEOUT`].
@@ -138,6 +142,7 @@ impl Lifecycle {
             signalled: BTreeSet::new(),
             is_stop_requested: false,
             last_signal: None,
+            stop_requested_at: Duration::ZERO,
             client_status: None,
             awaits_daemon: false,
             refusing_since: None,
@@ -154,10 +159,7 @@ impl Lifecycle {
                 self.is_stop_requested = false;
                 self.signalled.clear();
             }
-            Event::ClientExited(status) => {
-                self.client_status = status;
-                self.enter(Stage::ClientGone, now);
-            }
+            Event::ClientExited(status) => self.on_client_exit(now, status),
             Event::Stop { timeout } => {
                 // With `live-restore`, a container outlives its daemon. The leader cannot wait for that.
                 self.awaits_daemon = self.has_lost_daemon() && timeout > RESTART_TIMEOUT;
@@ -245,10 +247,21 @@ impl Lifecycle {
             return;
         }
         self.is_stop_requested = true;
+        self.stop_requested_at = now;
         self.resume_at = now;
         if self.needs_sigterm() && self.run.forwards_signals {
             self.last_signal = Some(StopSignal::default());
         }
+    }
+
+    fn on_client_exit(&mut self, now: Duration, status: Option<u8>) {
+        let was_killed_at_once = status.is_none() && now < self.stop_requested_at + DELIVERY_TIME;
+        if was_killed_at_once && self.signalled.is_empty() {
+            self.last_signal = None;
+        }
+
+        self.client_status = status;
+        self.enter(Stage::ClientGone, now);
     }
 
     fn on_tick(&mut self, now: Duration, is_cgroup_empty: bool) {

@@ -184,6 +184,19 @@ fn newest_container_is_stopped_although_it_has_exited() {
 }
 
 #[test]
+fn kill_names_only_a_signal_that_had_time_to_arrive() {
+    for (delay, after) in [(1, None), (15_000, Some("TERM"))] {
+        let mut scenario = Scenario::running("", "");
+        scenario.handle(Event::StopRequested);
+        scenario.advance(delay);
+        scenario.exit(None);
+        scenario.handle(Event::GracePeriodEnded);
+        scenario.reply("running c");
+        assert_eq!(scenario.reply(""), [report_kill(after), Confirm]);
+    }
+}
+
+#[test]
 fn kill_of_a_restarted_container_names_its_stop_signal() {
     let mut scenario = Scenario::running("", "SIGINT");
     scenario.exit(Some(0));
