@@ -231,6 +231,71 @@ tests:
       - expr: 'max_over_time(ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}[8m])'
         eval_time: 8m
         exp_samples: []
+  - name: RingriftTwoLeaders is quiet about a leader that is lost with its remote-write agent
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1x8'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '1x8'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="a"}', values: '7x8'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="a",member="a"}', values: '1x8'}
+      - {series: 'up{job="ringrift",instance="b"}', values: '1x40'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="b"}', values: '0x8 1x31'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="b"}', values: '7x8 8x31'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="b",member="b"}', values: '1x40'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}[10m])'
+        eval_time: 10m
+        exp_samples: []
+  - name: RingriftTwoLeaders is quiet about such a leader at a long scrape interval, if its successor has led before
+    interval: 2m
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1x2'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '0 1 1'}
+      - {series: 'up{job="ringrift",instance="b"}', values: '1x6'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="b"}', values: '1 0 0 1x3'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}[12m])'
+        eval_time: 12m
+        exp_samples: []
+  - name: RingriftTwoLeaders fires within a minute of a second election
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1x20'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '1x20'}
+      - {series: 'up{job="ringrift",instance="b"}', values: '1x20'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="b"}', values: '0x7 1x12'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftTwoLeaders keeps firing if the nodes are scraped in turn, every two minutes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1 _ 1 _ 1 _ 1 _ 1'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '1 _ 1 _ 1 _ 1 _ 1'}
+      - {series: 'up{job="ringrift",instance="b"}', values: '_ 1 _ 1 _ 1 _ 1 _'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="b"}', values: '_ 0 _ 1 _ 1 _ 1 _'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+      - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
+        eval_time: 7m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+      - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
+        eval_time: 8m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftTwoLeaders fires if the clock of the new leader's agent is three minutes ahead
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1x40'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '1x40'}
+      - {series: 'up{job="ringrift",instance="b"}', values: '_x12 1x40'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="b"}', values: '_x12 0x7 1x32'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
   - name: RingriftLeadersDisagree fires
     interval: 15s
     input_series:
@@ -271,6 +336,45 @@ tests:
       - expr: 'max_over_time(ALERTS{alertname="RingriftLeadersDisagree",alertstate="firing"}[8m])'
         eval_time: 8m
         exp_samples: []
+  - name: RingriftLeadersDisagree is quiet about a leader that is lost with its remote-write agent
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1x8'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '1x8'}
+      - {series: 'ringrift_p2p_leader_id{job="ringrift",instance="a"}', values: '1x8'}
+      - {series: 'up{job="ringrift",instance="b"}', values: '1x40'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="b"}', values: '0x8 1x31'}
+      - {series: 'ringrift_p2p_leader_id{job="ringrift",instance="b"}', values: '1x8 2x31'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftLeadersDisagree",alertstate="firing"}[10m])'
+        eval_time: 10m
+        exp_samples: []
+  - name: RingriftLeadersDisagree is quiet about a follower that is lost with its agent just before a transfer
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1x40'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '0x10 1x29'}
+      - {series: 'ringrift_p2p_leader_id{job="ringrift",instance="a"}', values: '2x10 1x29'}
+      - {series: 'up{job="ringrift",instance="c"}', values: '1x8'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="c"}', values: '0x8'}
+      - {series: 'ringrift_p2p_leader_id{job="ringrift",instance="c"}', values: '2x8'}
+    promql_expr_test:
+      - expr: 'max_over_time(ALERTS{alertname="RingriftLeadersDisagree",alertstate="firing"}[10m])'
+        eval_time: 10m
+        exp_samples: []
+  - name: RingriftLeadersDisagree fires if the nodes are scraped in turn, every two minutes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1 _ 1 _ 1 _ 1 _ 1'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '1 _ 1 _ 1 _ 1 _ 1'}
+      - {series: 'ringrift_p2p_leader_id{job="ringrift",instance="a"}', values: '1 _ 1 _ 1 _ 1 _ 1'}
+      - {series: 'up{job="ringrift",instance="b"}', values: '_ 1 _ 1 _ 1 _ 1 _'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="b"}', values: '_ 0 _ 1 _ 1 _ 1 _'}
+      - {series: 'ringrift_p2p_leader_id{job="ringrift",instance="b"}', values: '_ 1 _ 2 _ 2 _ 2 _'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftLeadersDisagree",alertstate="firing"}'
+        eval_time: 8m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftLeadersDisagree",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
   - name: RingriftPartitioned fires
     interval: 15s
     input_series:

@@ -1,14 +1,25 @@
 # Alert rules. Scrape every node, observers too, about every 15 seconds, with one job per cluster.
 #
 # Nodes are scraped at different times, so a transfer can briefly look like two leaders, or none. Rules that compare nodes
-# therefore wait for a few scrapes. They also ignore a target that is down, because federation keeps its last samples for
-# five minutes. alerts.test.yaml shows when each alert fires and when it does not.
+# therefore wait for a few scrapes. They also ignore a target that is down or outdated, because federation and remote write
+# keep its last samples for five minutes. alerts.test.yaml shows when each alert fires and when it does not.
 groups:
   - name: ringrift-p2p
     rules:
       # The remaining fraction of the leader's lease. Absent while there is no leader.
       - record: ringrift:lease_left:ratio
         expr: (ringrift_p2p_leader_lease_seconds > 0) / ringrift_p2p_lease_length_seconds
+
+      # The targets whose latest sample is from before the latest election, or from its first minute, and is over 30 s old.
+      # With remote write, a lost machine takes its agent with it, so its `up` stays 1. Age alone would not do: it also
+      # grows with the scrape interval, and with the offset of an agent's clock.
+      #
+      # The subquery finds when the newest leader last appeared as a follower.
+      - record: ringrift:outdated_sample:timestamp
+        expr: >-
+          timestamp(ringrift_p2p_is_leader) < on (job) group_left () clamp_max(
+          max by (job) (max_over_time(timestamp(ringrift_p2p_is_leader == 0)[10m:15s]) and ringrift_p2p_is_leader == 1) + 60,
+          time() - 30)
 
       # Leadership and quorum.
       - alert: RingriftNoLeader
@@ -76,9 +87,11 @@ groups:
         # by their term, in case a clone has the same name. A target that lacks those metrics counts by itself.
         expr: >-
           count by (job) (count_values by (job, member) ("term",
-          max by (job, instance) (ringrift_p2p_term and ringrift_p2p_is_leader == 1 unless on (job, instance) up == 0)
+          max by (job, instance) (ringrift_p2p_term and ringrift_p2p_is_leader == 1 unless on (job, instance) up == 0
+          unless on (job, instance) ringrift:outdated_sample:timestamp)
           + on (job, instance) group_right () 0 * ringrift_quorum_margin)
           or max by (job, instance) (ringrift_p2p_is_leader == 1 unless on (job, instance) up == 0
+          unless on (job, instance) ringrift:outdated_sample:timestamp
           unless on (job, instance) (ringrift_p2p_term and on (job, instance) ringrift_quorum_margin))) > 1
         for: 1m
         labels: {severity: critical}
@@ -99,8 +112,10 @@ groups:
       - alert: RingriftLeadersDisagree
         # Longer than a one-minute lease: until that expires, some nodes may report the previous leader.
         expr: >-
-          max by (job) (ringrift_p2p_leader_id > 0 unless on (job, instance) up == 0)
-          != min by (job) (ringrift_p2p_leader_id > 0 unless on (job, instance) up == 0)
+          max by (job) (ringrift_p2p_leader_id > 0 unless on (job, instance) up == 0
+          unless on (job, instance) ringrift:outdated_sample:timestamp)
+          != min by (job) (ringrift_p2p_leader_id > 0 unless on (job, instance) up == 0
+          unless on (job, instance) ringrift:outdated_sample:timestamp)
         for: 3m
         labels: {severity: critical}
         annotations:
