@@ -7,6 +7,7 @@
 //! flap between dead and alive.
 
 use core::ops::RangeInclusive;
+use ringrift_proto::membership::Health;
 
 use crate::network::{Flap, Topology};
 use crate::options::{LinkQuality, MS, Nanos, Options, SECOND};
@@ -204,6 +205,43 @@ fn mostly_paused_follower_dies_at_most_twice() {
             sim.pause(FAULTY, 8 * SECOND);
             assert_stable(&mut sim, 10 * SECOND, 0..=2, None);
         }
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
+fn damped_follower_is_accepted_despite_loss_and_stalls_once_it_stops_dying() {
+    const OBSERVER: usize = 1;
+    let is_accepted = |sim: &Sim| {
+        let status = crate::locks::cluster::status(sim, OBSERVER);
+        status.member(sim.hosts[FAULTY].id).is_some_and(|member| member.health == Health::Alive)
+    };
+
+    for seed in 0..5 {
+        let mut sim = typical_cluster(seed);
+        // Outages that begin only after an acceptance lengthen the suppression.
+        for _ in 0..5 {
+            sim.pause(FAULTY, 8 * SECOND);
+            sim.advance(80 * SECOND);
+        }
+
+        sim.network.set_quality(LinkQuality { loss: 50, ..LinkQuality::reliable(MS) });
+        let stall_and_run = |sim: &mut Sim| {
+            sim.pause(OBSERVER, 5 * SECOND);
+            sim.advance(30 * SECOND);
+        };
+        for _ in 0..6 {
+            sim.pause(FAULTY, 8 * SECOND);
+            sim.advance(10 * SECOND);
+            stall_and_run(&mut sim);
+            assert!(!is_accepted(&sim), "seed {seed}");
+        }
+
+        // The longest suppression is 128 s.
+        for _ in 0..4 {
+            stall_and_run(&mut sim);
+        }
+        assert!(is_accepted(&sim), "seed {seed}");
     }
 }
 

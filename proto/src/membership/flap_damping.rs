@@ -14,14 +14,17 @@
 //! 2. Members that return together, or were lost together, are not flapping, because the cause is
 //!    the network or this node.
 //! 3. Suppression is never permanent: a member that responds for the whole period is accepted.
+//! 4. The period restarts only after a silence in which a live member would have been declared
+//!    dead. A few lost pings are too short for that, and this node's own pauses do not count.
 
 use core::time::Duration;
 use ringrift_wire::{NodeId, Update};
 use std::collections::BTreeMap;
 
-use super::Health;
 use super::context::Context;
 use super::precedence::{Precedence, compare};
+use super::suspicion::TAILSCALE_SILENCE;
+use super::{Health, Member};
 use crate::rng::Rng;
 use crate::time::Instant;
 
@@ -34,8 +37,8 @@ const MIN_SUPPRESSION: u32 = 8;
 /// Maximum length of a suppression, in intervals.
 const MAX_SUPPRESSION: u32 = 128;
 /// Silence, in half intervals, that restarts the suppression period. A suppressed member is pinged
-/// every interval.
-const MAX_SILENCE: u32 = 3;
+/// every interval, so it has then missed three pings, and a lost member is usually dead by then.
+const MAX_SILENCE: u32 = 7;
 /// Returns within this many intervals count as simultaneous.
 const SIMULTANEOUS_RETURN_INTERVALS: u32 = 2;
 /// Deaths within this many intervals count as simultaneous.
@@ -49,6 +52,7 @@ struct Suppressed {
     update: Update,
     /// When the member's current run of uninterrupted responses started.
     since: Instant,
+    /// The start of the current silence. It moves forward when this process is paused.
     last_heard: Instant,
     duration: Duration,
 }
@@ -152,13 +156,11 @@ impl FlapDamping {
     /// held back.
     pub(super) fn note_contact(&mut self, id: NodeId, cx: &Context) -> Option<Update> {
         self.returns.get(&id)?.suppressed?;
-        // With many suppressed members, it takes several intervals to ping them all.
-        let turns = self.all_suppressed().count().div_ceil(MAX_PINGED);
-        let turns = u32::try_from(turns).unwrap_or(u32::MAX);
+        let max_silence = self.max_silence(cx.table.get(id)?, cx);
 
         let returns = self.returns.get_mut(&id)?;
         let suppressed = returns.suppressed.as_mut()?;
-        if cx.since(suppressed.last_heard) > cx.interval() / 2 * MAX_SILENCE.saturating_mul(turns) {
+        if cx.since(suppressed.last_heard) > max_silence {
             suppressed.since = cx.now;
         }
         suppressed.last_heard = cx.now;
@@ -168,6 +170,28 @@ impl FlapDamping {
         }
         returns.last = Some(cx.now);
         returns.suppressed.take().map(|suppressed| suppressed.update)
+    }
+
+    /// Returns how long a suppressed member may be silent before its period restarts (invariant 4).
+    fn max_silence(&self, member: &Member, cx: &Context) -> Duration {
+        // With many suppressed members, it takes several intervals to ping them all.
+        let turns = self.all_suppressed().count().div_ceil(MAX_PINGED);
+        let turns = u32::try_from(turns).unwrap_or(u32::MAX);
+        let silence = cx.interval() / 2 * MAX_SILENCE.saturating_mul(turns);
+
+        if member.may_be_changing_path(&cx.shared_lan) {
+            return silence.max(TAILSCALE_SILENCE.min(cx.params.peer_timeout));
+        }
+        silence
+    }
+
+    /// Deducts a pause of this process from each silence, because it has sent no pings meanwhile.
+    pub(super) fn note_pause(&mut self, pause: Duration) {
+        for returns in self.returns.values_mut() {
+            if let Some(suppressed) = &mut returns.suppressed {
+                suppressed.last_heard = suppressed.last_heard + pause;
+            }
+        }
     }
 
     /// Ends the suppression of a member that has restarted or left.

@@ -7,7 +7,7 @@ use ringrift_wire::Boot;
 use super::network::{Network, SECOND, name, params};
 use crate::membership::{Health, Params};
 
-fn tailscale_address(index: usize) -> SocketAddr {
+pub(super) fn tailscale_address(index: usize) -> SocketAddr {
     ([100, 64, 0, index as u8 + 1], 8770).into()
 }
 
