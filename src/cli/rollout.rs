@@ -91,7 +91,8 @@ impl CommonArgs {
 pub fn run(args: &RolloutArgs) -> Result<(), Failure> {
     match &args.change {
         Change::Config { file, force, allow_outage, common } => {
-            let new_file = NewFile::parse(file, read(file)?, recorded_port::is_private(file))?;
+            let is_private = recorded_port::is_private_source(file);
+            let new_file = NewFile::parse(file, read(file)?, is_private)?;
             let overrides = Overrides { force: *force, allow_outage: *allow_outage };
             rollout::config::run(&Ssh::start(), &common.options(), &new_file, overrides)
         }

@@ -30,6 +30,13 @@ pub fn is_private(file: &Path) -> bool {
     fs::metadata(file).is_ok_and(|metadata| metadata.is_file() && metadata.mode() & 0o004 == 0)
 }
 
+/// Returns whether other users must not read a copy of `source`, which the user has supplied. A pipe
+/// may well come from a tool that decrypts the file.
+#[must_use]
+pub fn is_private_source(source: &Path) -> bool {
+    !source.is_file() || is_private(source)
+}
+
 /// Returns the port of the node `me` in `config`, unless that is what [`load`] returns for `file`.
 #[must_use]
 pub fn unrecorded(file: &Path, config: &Config, me: NodeId) -> Option<u16> {

@@ -62,8 +62,8 @@ pub enum Request<'a> {
     Restart,
     /// Returns the contents of a file, or nothing if it does not exist.
     Read(&'a str),
-    /// Returns the path of a file if every user may read it, and otherwise nothing.
-    WorldReadable(&'a str),
+    /// Returns the [`Permissions`] of a file.
+    Permissions(&'a str),
     /// Returns the whole seconds since a file was changed, or nothing if there is no such file.
     SecondsSinceChange(&'a str),
     /// Replaces a file atomically.
@@ -93,8 +93,21 @@ pub enum Request<'a> {
 pub enum Access<'a> {
     /// Those of the file at this path.
     Like(&'a str),
+    /// Those that a file has had.
+    Saved(&'a Permissions),
     /// Only the user of the process with this PID may read it.
     UserOf(u32),
+}
+
+/// The mode, the owner and the ACL of a file, as `permissions_of` in `session.sh` prints them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Permissions(pub(super) String);
+
+impl Permissions {
+    pub(super) fn is_world_readable(&self) -> bool {
+        let mode = self.0.split_whitespace().next().unwrap_or_default();
+        u32::from_str_radix(mode, 8).is_ok_and(|mode| mode & 0o004 != 0)
+    }
 }
 
 /// A machine to which the rollout has logged in.
@@ -154,6 +167,10 @@ impl Machine {
     pub(super) fn read(&self, path: &str) -> Result<Option<Vec<u8>>, Error> {
         let contents = self.session.send(Request::Read(path))?;
         Ok(if contents.is_empty() { None } else { Some(contents) })
+    }
+
+    pub(super) fn permissions(&self, path: &str) -> Result<Permissions, Error> {
+        self.text(Request::Permissions(path)).map(Permissions)
     }
 }
 

@@ -45,12 +45,23 @@ read_file() { [ ! -e "$1" ] || base64 <"$1"; }
 
 seconds_since_change() { [ ! -e "$1" ] || echo $(($(date +%s) - $(stat -L -c %Z "$1"))); }
 
+# permissions_of PATH: prints the mode, the owner and the ACL, as three words.
+permissions_of() {
+    stat -L -c '%a %u:%g' "$1" || return
+    if command -v setfacl >/dev/null; then getfacl -cnpE "$1" | xargs | tr ' ' ,; fi
+}
+
 # Each of these sets the owner and the permissions of the file that is being written.
+access_as() {
+    # shellcheck disable=SC2086
+    set -- $1
+    chown "$2" /proc/self/fd/8
+    if [ -n "$3" ]; then setfacl --set="$3" /proc/self/fd/8; fi
+    chmod "$1" /proc/self/fd/8
+}
 access_like() {
-    owner=$(stat -L -c %u:%g "$1")
-    chown "$owner" /proc/self/fd/8
-    if command -v setfacl >/dev/null; then getfacl -cnp "$1" | setfacl --set-file=- /proc/self/fd/8; fi
-    chmod "$(stat -L -c %a "$1")" /proc/self/fd/8
+    permissions=$(permissions_of "$1")
+    access_as "$permissions"
 }
 access_for_user_of() {
     owner=$(process_ids "$1" Uid):$(process_ids "$1" Gid)

@@ -170,11 +170,12 @@ fn command_line(request: Request<'_>) -> Vec<String> {
         }
         Request::Restart => words(&["restart"]),
         Request::Read(path) => words(&["read_file", path]),
-        Request::WorldReadable(path) => words(&["find", "-L", path, "-perm", "-004"]),
+        Request::Permissions(path) => words(&["permissions_of", path]),
         Request::SecondsSinceChange(path) => words(&["seconds_since_change", path]),
         Request::Write { path, contents, access } => {
             let (function, argument) = match access {
                 Access::Like(model) => ("access_like", model.to_owned()),
+                Access::Saved(permissions) => ("access_as", permissions.0.clone()),
                 Access::UserOf(pid) => ("access_for_user_of", pid.to_string()),
             };
             words(&["write_file", path, &BASE64.encode(contents), function, &argument])

@@ -235,7 +235,7 @@ impl<'a> Rollout<'a> {
             let Target { machine, installation, .. } = step.target;
             let path = Backup::Previous.path(&installation.path);
             let result = match &installation.earlier {
-                Some(earlier) => step.target.write(&path, earlier),
+                Some(earlier) => step.target.write_backup(Backup::Previous, earlier),
                 None => machine.run(Request::Remove(&path)),
             };
             if let Err(error) = result {
@@ -420,7 +420,7 @@ impl<'a> Rollout<'a> {
             // This abandons an unfinished rollout, whose previous file remains the one to restore.
             self.keep_undone_file(step.target)?;
         } else {
-            step.target.write(&self.new.backup.path(&installation.path), &installation.restore)?;
+            step.target.write_backup(self.new.backup, &installation.restore)?;
             marker.backup = self.new.backup;
         }
 
@@ -444,11 +444,11 @@ impl<'a> Rollout<'a> {
     /// Saves the file that was found on a machine before it is taken back. It may be the only copy of
     /// the operator's edits.
     fn keep_undone_file(&self, target: &Target) -> Result<(), Error> {
-        let Installation { path, file, restore, .. } = &target.installation;
+        let Installation { file, restore, .. } = &target.installation;
         if file == restore {
             return Ok(());
         }
-        target.write(&Backup::Undone.path(path), file)
+        target.write_backup(Backup::Undone, file)
     }
 
     /// Has the leader step down, which gives its work the time of a planned stop. The work must then

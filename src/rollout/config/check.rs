@@ -27,6 +27,9 @@ use crate::terminal::text::{INDENT, sanitize};
 
 const ALLOW_OUTAGE: &str = "To go ahead anyway, add `--allow-outage`.";
 
+const MAKE_PRIVATE: &str = "give the installed file the node's group and mode 640 there, as in \
+    \"Keep secrets in the file\" in docs/changes.md.";
+
 const AWAITING_START: &str =
     "Waiting for the work, which is starting. To skip this, add `--force`.";
 
@@ -55,6 +58,7 @@ pub(super) fn check(
     }
 
     obstacles.extend(check_privacy(&plan.targets, new));
+    obstacles.extend(check_privacy_of_undo(&plan.targets));
     obstacles.extend(check_on_machines(cluster, &mut plan, new));
     refuse_if_any(&obstacles)?;
 
@@ -266,22 +270,39 @@ fn check_privacy(targets: &[Target], new: &NewFile) -> Option<String> {
         return None;
     }
 
-    let exposed = in_parallel(targets, |Target { machine, installation, .. }| {
-        let is_exposed = installation.file != new.bytes
-            && !machine
-                .text(Request::WorldReadable(&installation.path))
-                .is_ok_and(|path| path.is_empty());
-        is_exposed.then_some(machine.node)
-    });
-    let exposed: Vec<NodeId> = exposed.into_iter().flatten().collect();
-    if exposed.is_empty() {
-        return None;
-    }
+    let exposed = machines_that_expose(targets, |installation| installation.file != new.bytes)?;
     Some(format!(
-        "the new file is private, but every user on {} could read it. If it has no secrets, make it \
-         readable with `chmod o+r`. Otherwise give the installed file the node's group and mode 640 there.",
-        format_list(&exposed)
+        "the new file is private or comes from a pipe, but every user on {exposed} could read it. If it \
+         has no secrets, save it with mode 644, and roll that file out. Otherwise {MAKE_PRIVATE}"
     ))
+}
+
+/// Like [`check_privacy`], for the file that a failed rollout would put back. That is an older one than
+/// the installed file after an edit in place, or an interruption.
+fn check_privacy_of_undo(targets: &[Target]) -> Option<String> {
+    let is_public = |file: &[u8]| targets.iter().any(|target| target.installation.is_public(file));
+    let exposed = machines_that_expose(targets, |installation| !is_public(&installation.restore))?;
+    Some(format!(
+        "the file that would be put back after a failure is private, but every user on {exposed} could \
+         read it. First {MAKE_PRIVATE}"
+    ))
+}
+
+/// Lists the changing machines that get a private file, although every user can read the installed one.
+fn machines_that_expose(
+    targets: &[Target],
+    gets_private_file: impl Fn(&Installation) -> bool,
+) -> Option<String> {
+    let mut nodes = Vec::new();
+    for Target { installation, action, .. } in targets {
+        if *action != Action::Nothing
+            && gets_private_file(installation)
+            && installation.is_public(&installation.file)
+        {
+            nodes.push(installation.node);
+        }
+    }
+    (!nodes.is_empty()).then(|| format_list(&nodes))
 }
 
 /// Has each machine check that it would work with the new file, and prints each of their warnings once.

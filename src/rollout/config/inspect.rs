@@ -6,6 +6,7 @@
 use core::time::Duration;
 use ringrift_client::api::{ProblemCode, StatusResponse};
 use ringrift_wire::NodeId;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use super::NewFile;
 use super::markers::{Backup, Marker, marker_path};
 use crate::config::{self, Activation, Config, SEARCH_PATHS, Scope};
 use crate::rollout::cluster::{Cluster, Login, Member, NodeState, Role};
-use crate::rollout::machine::{Error, Machine};
+use crate::rollout::machine::{Error, Machine, Permissions};
 
 /// How long a node may take to notice that its configuration or its key file has changed.
 pub(super) const FILE_WATCH_DELAY: Duration = Duration::from_secs(6);
@@ -53,8 +54,17 @@ pub(super) struct Installation {
     pub(super) lacks_backup: bool,
     /// The file before `restore`, which is then the previous file again.
     pub(super) earlier: Option<Vec<u8>>,
+    /// The permissions that `file` and the backups were found with, by their contents.
+    pub(super) permissions: BTreeMap<Vec<u8>, Permissions>,
     /// Its marker, which is open only with [`Progress::Begun`].
     pub(super) marker: Option<Marker>,
+}
+
+impl Installation {
+    /// Returns whether every user of the machine can read its file or a backup with these contents.
+    pub(super) fn is_public(&self, contents: &[u8]) -> bool {
+        self.permissions.get(contents).is_some_and(Permissions::is_world_readable)
+    }
 }
 
 /// The files of one machine, before they are interpreted.
@@ -66,6 +76,7 @@ pub(super) struct Files {
     file: Vec<u8>,
     previous: Option<Vec<u8>>,
     undone: Option<Vec<u8>>,
+    permissions: BTreeMap<Vec<u8>, Permissions>,
     marker: Option<Marker>,
 }
 
@@ -82,14 +93,24 @@ impl Files {
             None => Some(SEARCH_PATHS[1].to_owned()),
         };
         let path = path.ok_or_else(|| Error::Failed("it runs with --join.".to_owned()))?;
-        let Some(file) = machine.read(&path)? else {
+
+        // The installed file comes first, so its permissions count if a backup has the same contents.
+        let mut permissions = BTreeMap::new();
+        let mut read = |path: &str| -> Result<Option<Vec<u8>>, Error> {
+            let Some(contents) = machine.read(path)? else { return Ok(None) };
+            permissions.entry(contents.clone()).or_insert(machine.permissions(path)?);
+            Ok(Some(contents))
+        };
+        let Some(file) = read(&path)? else {
             return Err(Error::Failed(format!("{path} is missing or empty.")));
         };
-        let previous = machine.read(&Backup::Previous.path(&path))?;
-        let undone = machine.read(&Backup::Undone.path(&path))?;
+        let previous = read(&Backup::Previous.path(&path))?;
+        let undone = read(&Backup::Undone.path(&path))?;
+
         let marker = machine.read(&marker_path(&path))?;
         let marker = marker.map(|json| serde_json::from_slice(&json).unwrap_or_default());
-        let mut files = Self { machine, member, state, path, file, previous, undone, marker };
+        let mut files =
+            Self { machine, member, state, path, file, previous, undone, permissions, marker };
 
         // Only the node can tell whether a file that was just edited in place needs a restart.
         if files.file == new.bytes
@@ -223,6 +244,7 @@ impl<'a> History<'a> {
             restore: restore.to_vec(),
             lacks_backup: false,
             earlier: previous.clone().filter(|previous| previous != restore),
+            permissions: files.permissions.clone(),
             marker,
         }
     }

@@ -30,7 +30,7 @@ pub struct NewFile {
     bytes: Vec<u8>,
     config: Config,
     warnings: Vec<String>,
-    /// Whether other users cannot read it, so that it may contain passwords.
+    /// Whether it is a pipe, or other users cannot read it, so that it may contain passwords.
     is_private: bool,
     /// Where each machine keeps the file that this one replaces.
     backup: Backup,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::NewFile;
 use super::health::{Health, leader_work};
 use super::inspect::Installation;
-use super::markers::Marker;
+use super::markers::{Backup, Marker};
 use crate::config::{self, Activation, Config, DEFAULT_PORT, GossipConfig, PlaintextPolicy, Scope};
 use crate::rollout::GUIDE;
 use crate::rollout::cluster::{NodeState, Role, Skipped};
@@ -65,6 +65,14 @@ impl Target {
     pub(super) fn write(&self, path: &str, contents: &[u8]) -> Result<(), Error> {
         let access = Access::Like(&self.installation.path);
         self.machine.run(Request::Write { path, contents, access })
+    }
+
+    /// Writes a backup. Contents that the machine already had keep their permissions, because an older
+    /// file may have secrets that the installed one lacks.
+    pub(super) fn write_backup(&self, backup: Backup, contents: &[u8]) -> Result<(), Error> {
+        let Installation { path, permissions, .. } = &self.installation;
+        let access = permissions.get(contents).map_or(Access::Like(path), Access::Saved);
+        self.machine.run(Request::Write { path: &backup.path(path), contents, access })
     }
 }
 

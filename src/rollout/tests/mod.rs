@@ -5,3 +5,4 @@ mod guards;
 mod histories;
 mod key;
 mod model;
+mod privacy;

@@ -7,7 +7,7 @@ use ringrift_client::api::{
     StandbyEntry, StatusResponse, VoterEntry, VoterInfo, VotersResponse, WorkInfo,
 };
 use ringrift_wire::NodeId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -16,7 +16,7 @@ use crate::exit::{Exit, Failure};
 use crate::net::encryption::keyring::Keyring;
 use crate::rollout::Options;
 use crate::rollout::cluster::Role;
-use crate::rollout::machine::{Environment, Error, Request, Session};
+use crate::rollout::machine::{Access, Environment, Error, Request, Session};
 use crate::rollout::routes::Route;
 use crate::terminal::text::line;
 
@@ -90,6 +90,8 @@ pub enum Quirk {
 pub struct Host {
     pub role: Role,
     pub files: BTreeMap<String, String>,
+    /// The paths that not every user can read.
+    pub private_paths: BTreeSet<String>,
     pub process: Option<Process>,
     pub has_failed: bool,
     /// Whether its node runs with `--join`.
@@ -177,6 +179,7 @@ impl Model {
         let mut host = Host {
             role,
             files: files.into(),
+            private_paths: BTreeSet::new(),
             process: None,
             has_failed: false,
             is_joined: false,
@@ -548,7 +551,9 @@ impl State {
             Request::Lock if host.quirk == Some(Quirk::Locked) => {
                 Err(failed("another rollout is running there"))
             }
-            Request::Lock | Request::CheckWritable(_) | Request::WorldReadable(_) => Ok(Vec::new()),
+            Request::Lock | Request::CheckWritable(_) => Ok(Vec::new()),
+            Request::Permissions(path) if host.private_paths.contains(path) => Ok("640 0:7".into()),
+            Request::Permissions(_) => Ok("644 0:0".into()),
             Request::SecondsSinceChange(_) => {
                 let age = host.keys_changed_at.map_or(Duration::MAX, |at| now - at);
                 Ok(age.as_secs().to_string().into_bytes())
@@ -624,7 +629,18 @@ impl State {
                     return Err(failed("the service has failed"));
                 }
             }
-            Request::Write { path, contents, .. } => {
+            Request::Write { path, contents, access } => {
+                let is_private = match access {
+                    Access::Like(model) => host.private_paths.contains(model),
+                    Access::Saved(permissions) => !permissions.is_world_readable(),
+                    Access::UserOf(_) => true,
+                };
+                if is_private {
+                    host.private_paths.insert(path.to_owned());
+                } else {
+                    host.private_paths.remove(path);
+                }
+
                 let contents = String::from_utf8(contents.to_vec()).unwrap();
                 if path == CONFIG {
                     self.installs.push((name, contents.clone()));

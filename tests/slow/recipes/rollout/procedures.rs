@@ -37,6 +37,10 @@ fn setting_and_key_reach_every_machine() {
     assert!(status == 75 && output.contains("every user on a and b could read it"), "{output}");
 
     a.paste("chmod o+r distributed_hosts.yaml");
+    let (status, output) =
+        attempt(&site, "ringrift-p2p rollout config <(cat distributed_hosts.yaml)");
+    assert!(status == 75 && output.contains("every user on a and b could read it"), "{output}");
+
     a.paste(&format!("ssh-agent {}", documented("rollout config", "")));
     assert_eq!(total_starts(&site), starts + 1);
     site.run_everywhere(&format!("grep 20m {CONFIG}; ! grep 20m {CONFIG}.previous"));
@@ -80,7 +84,26 @@ fn undo_can_be_repeated() {
 }
 
 #[test(part = "recipes")]
+fn piped_secret_reaches_machines_whose_file_was_made_private() {
+    let site = Site::boot(3);
+    site.create_cluster("", "");
+    enable_ssh(&site);
+    let a = &site.machines[0];
+    edit_copy(a, "$a # old secret");
+    a.paste(&documented("rollout config distributed", ""));
+
+    edit_copy(a, &format!("{NEW_SETTING} # new secret"));
+    for machine in &site.machines {
+        machine.paste(&documented("chgrp", ""));
+    }
+    a.paste("ringrift-p2p rollout config <(cat distributed_hosts.yaml)");
+    site.run_everywhere(&format!("grep 'new secret' {CONFIG}; ringrift-p2p leader"));
+    site.run_everywhere("! runuser -u admin -- grep -rs secret /etc/ringrift | grep .");
+}
+
+#[test(part = "recipes")]
 fn file_that_does_harm_is_taken_back() {
+    needs(&["setfacl"]);
     let site = Site::boot(3);
     start_coordinator(&site, HEALTH_CHECK);
     let [a, b, _] = &site.machines[..] else { unreachable!() };
@@ -98,9 +121,16 @@ fn file_that_does_harm_is_taken_back() {
              >/etc/systemd/system/ringrift-p2p.service.d/test.conf
          systemctl daemon-reload"
     ));
+    b.run(&format!(
+        "cd /etc/ringrift; echo '# secret' >old; chown coordinator old; chmod 600 old
+         setfacl -m user:admin:r old; mv old {CONFIG}.previous"
+    ));
+    let describe_previous = format!("cat {CONFIG}.previous; getfacl -p {CONFIG}.previous");
+    let previous = b.run(&describe_previous);
     edit_copy(a, NEW_SETTING);
     let (status, output) = attempt(&site, &documented("rollout config", ""));
     assert!(status == 69 && output.contains("b does not start"), "{output}");
+    assert_eq!(b.run(&describe_previous), previous);
     site.run_everywhere(&format!("! grep 20m {CONFIG}"));
     site.run_everywhere("ringrift-p2p leader");
 }
