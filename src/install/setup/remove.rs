@@ -39,6 +39,7 @@ pub(super) fn run(
     // The configuration that locates these is about to be deleted.
     let data_dirs = data_dirs(layout);
     let purged_dirs = purged_dirs(layout);
+    let key_files = key_files(layout, running.as_ref());
     let changed_paths = layout.changed_paths();
 
     let steps = plan(layout, &manifest, options.purge);
@@ -66,7 +67,8 @@ pub(super) fn run(
     } else {
         describe_kept_data(layout, &data_dirs)
     };
-    print(&format!("{prefix}{data}{}", describe_remains(layout, running.as_ref())))
+    let keys = describe_kept_keys(&key_files);
+    print(&format!("{prefix}{data}{keys}{}", describe_remains(layout, running.as_ref())))
 }
 
 /// Fails if the removal must not proceed, or if the user declines to give up the quorum.
@@ -222,15 +224,47 @@ fn describe_kept_data(layout: &Layout, data_dirs: &[PathBuf]) -> String {
     };
 
     // A later purge finds only the default directories, and spares a hand-written configuration.
-    let is_default = layout.state_dirs().contains(kept);
-    let advice = if is_default && !layout.config.exists() {
+    let can_purge = layout.state_dirs().contains(kept) && !layout.config.exists();
+    let advice = if can_purge && layout.binary.exists() {
         "`setup --remove --purge` deletes it"
+    } else if can_purge {
+        "To delete it, run `setup --remove --purge` with another copy of the binary"
     } else if layout.is_spared_volume(kept) {
         "If you no longer need it, empty that directory"
     } else {
         "If you no longer need it, delete it yourself"
     };
     format!("The node's data is kept in {}. {advice}.\n", kept.display())
+}
+
+/// Returns the files that may hold a gossip key after the removal. Links are resolved, because a purge
+/// deletes only the link.
+fn key_files(layout: &Layout, running: Option<&StatusResponse>) -> BTreeSet<PathBuf> {
+    let mut paths = vec![layout.key_file.clone()];
+    paths.extend(layout.installed_node().and_then(|(config, _)| config.gossip.key_file));
+    paths.extend(running.and_then(|node| node.gossip.key_file.as_ref()).map(PathBuf::from));
+
+    let mut files = BTreeSet::new();
+    for path in paths {
+        let set_aside = path.with_added_extension("old");
+        files.insert(fs::canonicalize(&path).unwrap_or(path));
+        files.insert(fs::canonicalize(&set_aside).unwrap_or(set_aside));
+    }
+    files
+}
+
+/// Names the keys that the removal has left, such as one that the user has installed or rotated.
+fn describe_kept_keys(key_files: &BTreeSet<PathBuf>) -> String {
+    let mut text = String::new();
+    for file in key_files {
+        if file.exists() {
+            text += &format!(
+                "A gossip key is kept in {}. Delete it before you give up this machine.\n",
+                file.display()
+            );
+        }
+    }
+    text
 }
 
 /// Names the directories that a purge has had to leave.
@@ -271,7 +305,7 @@ fn describe_remains(layout: &Layout, running: Option<&StatusResponse>) -> String
     text
 }
 
-/// Finds the administrator's systemd units, drop-ins and cron files below `root` that mention this
+/// Finds the administrator's systemd units, drop-ins and cron files below `root` that use this
 /// program, and the links that enable `ringrift-lock@` units.
 fn callers(root: &Path) -> Vec<PathBuf> {
     let mut files = vec![root.join("etc/crontab"), root.join("etc/anacrontab")];
@@ -302,7 +336,13 @@ fn is_caller(file: &Path) -> bool {
     }
 
     let Ok(text) = fs::read_to_string(file) else { return false };
-    text.lines().any(|line| !line.trim_start().starts_with('#') && line.contains("ringrift-p2p"))
+    text.lines().any(|line| line.contains("ringrift-p2p") && !is_mere_mention(line))
+}
+
+/// Returns whether a line works the same without the program or the unit that it names.
+fn is_mere_mention(line: &str) -> bool {
+    let starts = ["#", ";", "Description=", "Documentation=", "Before=", "After="];
+    starts.iter().any(|start| line.trim_start().starts_with(start))
 }
 
 fn children(directory: &Path) -> Vec<PathBuf> {
@@ -586,6 +626,18 @@ mod tests {
     }
 
     #[test]
+    fn purge_is_recommended_with_a_binary_that_exists() {
+        let home = tempfile::tempdir().unwrap();
+        let layout = Layout::for_user(home.path());
+        let data_dirs = layout.state_dirs();
+        fs::create_dir_all(&data_dirs[0]).unwrap();
+        assert!(describe_kept_data(&layout, &data_dirs).contains("another copy"));
+
+        fs::write(&layout.binary, "").unwrap();
+        assert!(!describe_kept_data(&layout, &data_dirs).contains("another copy"));
+    }
+
+    #[test]
     fn finds_units_and_cron_files_that_call_the_program() {
         let root = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
@@ -608,6 +660,7 @@ mod tests {
                 "ExecStart=ringrift-p2p lock app\n",
             ),
             enable("ringrift-lock@web.service", "../ringrift-lock@.service"),
+            write("etc/systemd/system/worker.service", "Requires=ringrift-p2p.service\n"),
             write(
                 "usr/local/lib/systemd/system/db.service.d/zz-lock.conf",
                 "ExecStart=ringrift-p2p lock db\n",
@@ -615,6 +668,11 @@ mod tests {
             write("var/spool/cron/crontabs/root", "@daily ringrift-p2p once daily -- true\n"),
         ];
         write("etc/cron.d/other", "# formerly under ringrift-p2p\n@daily root true\n");
+        write(
+            "etc/systemd/system/firewall.service",
+            "Description=Protects ringrift-p2p\nBefore=ringrift-p2p.service\nExecStart=nft -f rules\n",
+        );
+        write("etc/systemd/system/later.service", "After=ringrift-p2p.service\n");
         write("etc/systemd/system/ringrift-p2p.service.d/x.conf", "ExecStart=ringrift-p2p run\n");
         assert_eq!(callers(root.path()), expected);
     }

@@ -83,9 +83,47 @@ fn hardened_machine_is_set_up_and_purged() {
     a.run_ok("cp /etc/ringrift/keys /etc/ringrift/.keys.4711");
     let removed = a.run_ok("./ringrift-p2p setup --remove");
     assert!(removed.contains("data is kept in /var/lib/ringrift-p2p"), "{removed}");
+    assert!(!removed.contains("gossip key"), "{removed}");
     assert!(!a.run("ls /etc/ringrift").0);
     a.run_ok("./ringrift-p2p setup --remove --purge");
     assert_eq!(written_files(), before);
+}
+
+#[test]
+fn removal_names_each_key_that_it_leaves() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(1);
+    let a = Machine::new("a", &nets[0]);
+    let run = |script: &str| a.run_ok(&format!("sh -ec 'umask 077; {script}'"));
+    let assert_names = |options: &str, key: &str| {
+        let output = run(&format!("./ringrift-p2p setup --remove {options}"));
+        assert!(output.contains(&format!("gossip key is kept in {key}. ")), "{output}");
+        assert_eq!(output.matches("gossip key").count(), 1, "{output}");
+        run(&format!("rm {key}; rm -rf /etc/ringrift /var/lib/ringrift-p2p"));
+    };
+    let install_with_key = |key: &str| {
+        run(&format!(
+            r#"printf "voters: [a]\nhosts: {{a: 10.99.0.1}}\ngossip.key_file: {key}\n" >own.yaml
+               ./ringrift-p2p setup --config own.yaml"#
+        ));
+    };
+
+    run("./ringrift-p2p setup --new-cluster; ./ringrift-p2p keygen >/etc/ringrift/keys");
+    assert_names("", "/etc/ringrift/keys.old");
+
+    run("mkdir /etc/ringrift; ./ringrift-p2p keygen >/etc/ringrift/keys");
+    install_with_key("/etc/ringrift/keys");
+    assert_names("", "/etc/ringrift/keys");
+
+    run("./ringrift-p2p keygen >/etc/own-key");
+    install_with_key("/etc/own-key");
+    assert_names("--purge", "/etc/own-key");
+
+    run(
+        "./ringrift-p2p keygen >/etc/own-key; mkdir /etc/ringrift; ln -s /etc/own-key /etc/ringrift/keys",
+    );
+    install_with_key("/etc/ringrift/keys");
+    assert_names("--purge", "/etc/own-key");
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn only_the_nodes_own_volume_changes_owner_and_is_purged() {
         assert_eq!(a.run(LISTING), before);
 
         // The second command no longer has a configuration that names the node.
-        assert!(a.run(&format!("{SETUP} --remove")).contains("--purge` deletes it"));
+        assert!(a.run(&format!("{SETUP} --remove")).contains("--purge` with another copy"));
         let output = a.run(&format!("{SETUP} --remove --purge"));
         assert!(output.contains(&format!("{STATE} remains")), "{output}");
         assert_eq!(a.run(LISTING), before);
