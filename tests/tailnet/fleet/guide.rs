@@ -21,7 +21,7 @@ pub fn blocks<const N: usize>(language: &str) -> [String; N] {
 
 /// Builds the fleet from empty machines.
 pub fn follow() -> Site {
-    // `coordinator::install`, `inventory` and the procedures run the other blocks.
+    // `coordinator::install`, `inventory`, the procedures and the slow tests run the other blocks.
     let [
         _,
         _,
@@ -39,6 +39,7 @@ pub fn follow() -> Site {
         _,
         monitor,
         check_targets,
+        _,
         _,
         _,
         _,

@@ -34,7 +34,20 @@ fn port_stays_closed_when_nftables_starts_reloads_restarts_or_stops() {
         assert_eq!(error.kind(), ErrorKind::TimedOut, "{action}");
     }
 
+    // Nothing listens on the coordinator's port, so without its rule the connection would be refused.
+    let coordinator = format!("{}:8000", address(a)).parse().unwrap();
+    let timeout = Duration::from_millis(300);
+    let result = site.bridge.net().within(|| TcpStream::connect_timeout(&coordinator, timeout));
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::TimedOut);
+
     // A mistake in these rules must not take down the machine's other rules.
     a.run("echo mistake >>/etc/ringrift.nft");
     a.run("systemctl restart nftables; systemctl reload nftables; nft list table inet filter");
+
+    a.run("sed -i '$d' /etc/ringrift.nft; systemctl restart ringrift-firewall");
+    let output = a.run("ringrift-p2p setup --remove --purge");
+    assert!(!output.contains("ringrift-firewall"), "{output}");
+    a.paste(&guide.section("Remove the fleet").block("sh"));
+    a.run("nft list table inet filter; ! nft list ruleset | grep ringrift");
+    assert_eq!(a.run("find /etc /usr/local -name '*ringrift*'"), "");
 }
