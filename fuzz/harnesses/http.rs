@@ -57,6 +57,7 @@ fn start() -> Handle {
     let info = NodeInfo {
         node: me,
         config,
+        file_config: None,
         address: address.into(),
         initial_ip: address.ip(),
         initial_ip_warning: None,

@@ -29,6 +29,7 @@ pub(crate) fn info_of(status: &Status) -> NodeInfo {
     NodeInfo {
         node: status.node,
         address: SocketAddr::new(address, host.port).into(),
+        file_config: None,
         initial_ip: address,
         initial_ip_warning: None,
         http_port: host.http_port,

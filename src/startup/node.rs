@@ -14,7 +14,7 @@ use crate::config::member_options::MemberOptions;
 use crate::config::programs::why_not_executable;
 use crate::config::{self, Config, Env, LoadedConfig, Warning, token};
 use crate::driver;
-use crate::driver::start::{self, StartOptions};
+use crate::driver::start::{self, ShadowOptions, StartOptions};
 use crate::exit::{Exit, Failure};
 use crate::net::advertise_addr::AdvertiseAddr;
 use crate::net::bind_addr;
@@ -85,7 +85,9 @@ pub fn run(
     config.merge_local_node(me);
     let saved_proxy = config.local.as_ref().and_then(|local| local.proxy.as_deref());
     let proxy = options.join.proxy(saved_proxy)?;
-    let shadow = launcher.apply_shadow(&mut config, me, proxy.as_ref())?;
+    let file_config = config.clone();
+    let endpoints = launcher.apply_shadow(&mut config, me, proxy.as_ref())?;
+    let shadow = endpoints.map(|endpoints| ShadowOptions { endpoints, file_config });
 
     options.check_machine(&config, me, env)?;
     let member = options.load_member_options(&config, labels, env)?;

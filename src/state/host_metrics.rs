@@ -52,7 +52,8 @@ impl HostMetrics {
     /// # Errors
     /// Fails if the thread cannot be spawned.
     pub(crate) fn watch(info: Arc<NodeInfo>) -> io::Result<Self> {
-        let mut file = FileWatch::new(Arc::clone(&info.config));
+        let mut file =
+            FileWatch::new(Arc::clone(info.file_config.as_ref().unwrap_or(&info.config)));
         let latest = Arc::new(ArcSwap::from_pointee(HostUsage::default()));
         let (stop, stopped) = channel();
         let published = Arc::clone(&latest);

@@ -35,6 +35,8 @@ use crate::telemetry::work::{Unhealthy, WorkStatus};
 pub struct NodeInfo {
     pub node: NodeId,
     pub config: Arc<Config>,
+    /// The configuration that the file specifies, if this node is a shadow, which overrides part of it.
+    pub file_config: Option<Arc<Config>>,
     /// The advertised gossip address.
     pub address: OwnAddress,
     /// The IP address that the node advertised when it started.

@@ -214,6 +214,7 @@ fn shadows_report_differences_and_never_lead() {
         assert_eq!(refused.status, 409, "{}", refused.body);
         let report = status(&cluster, node).expect("no response");
         assert_eq!((&report["is_leader"], &report["leader_changes"]), (&false.into(), &0.into()));
+        assert!(!report["problems"].to_string().contains("file_changed"), "{}", report["problems"]);
     }
 }
 

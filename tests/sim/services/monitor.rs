@@ -157,6 +157,7 @@ pub(crate) fn idle_node_info(
     NodeInfo {
         node,
         config: Arc::new(config),
+        file_config: None,
         address: address.into(),
         initial_ip: address.ip(),
         initial_ip_warning: None,
