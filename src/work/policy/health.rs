@@ -42,7 +42,7 @@ use std::sync::Arc;
 
 use super::failure_memory::FailureMemory;
 use super::hang_timer::HangTimer;
-use super::run_watch::CheckEvidence;
+use super::run_watch::{CheckEvidence, CheckSubject};
 use crate::config::HealthCheck;
 use crate::process::health_check::{CheckResults, CheckStatus};
 use crate::state::leader_work::WorkPlacement;
@@ -314,8 +314,13 @@ impl HealthTracker {
 
     /// Returns how the check bears on the current run, as of the last update.
     pub(super) fn evidence(&self) -> CheckEvidence {
+        let subject = match &self.check {
+            None => CheckSubject::Nothing,
+            Some(check) if check.only_leader => CheckSubject::Work,
+            Some(_) => CheckSubject::Machine,
+        };
         CheckEvidence {
-            tests_work: self.check.as_ref().is_some_and(|check| check.only_leader),
+            subject,
             has_failed: self.leadership.is_some_and(|run| run.verdict != Verdict::Ignored),
         }
     }

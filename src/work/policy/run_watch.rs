@@ -18,11 +18,22 @@ pub const SETTLING_TIME: Duration = Duration::from_secs(10);
 /// How long a run may lack its virtual IP. The helper may just be restarting.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// What the health check tests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum CheckSubject {
+    /// There is no check.
+    #[default]
+    Nothing,
+    /// The check passes on followers too, so it does not show that the run works.
+    Machine,
+    /// Only the leader's work can pass the check.
+    Work,
+}
+
 /// What the health check says about the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct CheckEvidence {
-    /// Whether there is a check that only the leader's work can pass.
-    pub(super) tests_work: bool,
+    pub(super) subject: CheckSubject,
     /// Whether its failure counts, because the start period is over or the run has passed it before.
     pub(super) has_failed: bool,
 }
@@ -187,13 +198,18 @@ impl RunWatch {
             Phase::Serving => {}
         }
 
-        if check.tests_work {
-            (RunState::Serving, "it has passed its health check".to_owned())
-        } else if work.command.is_none() {
-            (RunState::Serving, "it has started; no health check tests it".to_owned())
+        let result = match check.subject {
+            CheckSubject::Work => {
+                return (RunState::Serving, "it has passed its health check".to_owned());
+            }
+            CheckSubject::Machine => "the machine's health check passes",
+            CheckSubject::Nothing => "no health check tests it",
+        };
+        if work.command.is_none() {
+            (RunState::Serving, format!("it has started; {result}"))
         } else if work.exits.run_time(now) >= SETTLING_TIME {
             let seconds = SETTLING_TIME.as_secs();
-            (RunState::Serving, format!("it has run for {seconds} s; no health check tests it"))
+            (RunState::Serving, format!("it has run for {seconds} s; {result}"))
         } else {
             waiting("waiting to see whether the program keeps running")
         }
@@ -210,7 +226,7 @@ mod tests {
     use crate::telemetry::fixtures::NOW;
 
     const SECOND: Duration = Duration::from_secs(1);
-    const CHECKED: CheckEvidence = CheckEvidence { tests_work: true, has_failed: false };
+    const CHECKED: CheckEvidence = CheckEvidence { subject: CheckSubject::Work, has_failed: false };
 
     fn running(term: u64) -> WorkStatus {
         let mut work = WorkStatus {

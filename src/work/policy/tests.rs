@@ -96,6 +96,17 @@ fn pass_of_the_previous_run_is_no_success() {
 }
 
 #[test]
+fn outcome_mentions_a_check_that_followers_pass_too() {
+    let mut leader = Leader::new(false);
+    leader.execute(WorkCause::Restart, 8);
+    leader.pass_check();
+
+    let run = leader.policy.run_watch.run().unwrap();
+    assert_eq!(run.state, RunState::Serving);
+    assert!(run.detail.contains("health check passes"), "{}", run.detail);
+}
+
+#[test]
 fn later_run_counts_unless_a_stop_has_intervened() {
     let mut leader = Leader::new(true);
     leader.execute(WorkCause::Restart, 8);
