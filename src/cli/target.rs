@@ -18,6 +18,10 @@ pub struct TargetArgs {
     ///
     /// The address comes from --config if given, otherwise from the local node, otherwise from the
     /// default configuration file.
+    ///
+    /// An admin command, such as drain, instead goes to the node that listens on localhost, if there
+    /// is one, which forwards it within its own cluster. --config then only supplies the port. To
+    /// reach another cluster, use --url.
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
     /// Address of the node to contact, such as 10.0.0.2 or http://10.0.0.2:8770
