@@ -379,7 +379,7 @@ fn render_leader(out: &mut String, status: &StatusResponse, painter: Painter) ->
     };
     out.write_str(&line(
         "next",
-        &format!("{} takes over {when}, because it ranks higher", next.node_id),
+        &format!("{} takes over {when}, because it will then rank higher", next.node_id),
     ))
 }
 

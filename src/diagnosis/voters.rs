@@ -288,7 +288,17 @@ impl Problems<'_> {
     }
 
     fn check_drained(&mut self) {
-        let drained = self.voters_where(|voter| voter.priority.eligibility == Eligibility::Drained);
+        let view = self.view;
+        let mut drained =
+            self.voters_where(|voter| voter.priority.eligibility == Eligibility::Drained);
+        if let Some(leader) = view.leader
+            && drained.contains(&leader)
+        {
+            drained.retain(|&id| id != leader);
+            let text = format!("{leader} is drained, but leads until another voter can take over");
+            self.add(Kind::Drained, text, command(self.context, leader, "resume"));
+        }
+
         if let Some(first) = drained.first() {
             let (are, they) = if drained.len() == 1 { ("is", "it") } else { ("are", "they") };
             let text = format!(
@@ -298,7 +308,6 @@ impl Problems<'_> {
             self.add(Kind::Drained, text, command(self.context, *first, "resume"));
         }
 
-        let view = self.view;
         let status = view.status;
         if status.drained && view.voter(status.node).is_none() {
             let text = format!(
@@ -383,6 +392,20 @@ mod tests {
         assert_eq!(status.voters_alive(), voters_alive);
         let texts = texts(&status, "voters_missing", id);
         assert!(matches!(&texts[..], [text] if text.contains("40 s")), "{texts:?}");
+    }
+
+    #[test]
+    fn drained_leader_is_reported_as_leading() {
+        let mut status = fixtures::leader();
+        let (leader, other) = (status.node, other_live_voter(&status));
+        for voter in &mut status.voters {
+            voter.priority.eligibility = Eligibility::Drained;
+        }
+
+        for (id, expected) in [(leader, "leads until"), (other, "will not lead")] {
+            let texts = texts(&status, "drained", id);
+            assert!(matches!(&texts[..], [text] if text.contains(expected)), "{texts:?}");
+        }
     }
 
     /// Returns the problems `no_successor` if each voter but the leader has this eligibility, except

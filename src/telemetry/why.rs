@@ -75,6 +75,9 @@ impl View<'_> {
                 Some(at) if now < at => format!("takes over in {}", format_duration(now.until(at))),
                 _ => "is about to take over".to_owned(),
             };
+            if self.voter(leader).is_some_and(|voter| voter.rank < local_voter.rank) {
+                return format!("{leader_clause}; {id} ranks lower for now, but {when}");
+            }
             return format!("{leader_clause}; {id} has a higher priority and {when}");
         }
         if let Some(until) = status.election.blocked_until

@@ -189,7 +189,7 @@ fn step_down_cooldown_is_explained() {
     assert_eq!(net.leaders(), [1]);
     assert_mentions(
         reasons_of(&net, 0).not_leading.as_ref(),
-        &["v2 is the leader", "v1 has a higher priority and takes over in 10 min"],
+        &["v2 is the leader", "v1 ranks lower for now, but takes over in 10 min"],
     );
 }
 
