@@ -11,6 +11,13 @@ use support::{NAMES, wait_for};
 
 const HAS_NO_REPLY: &str = "document.getElementById('said').textContent === ''";
 
+/// Evaluates to the names of the locks and jobs that take more than one line.
+const WRAPPED_NAMES: &str = "[...document.querySelectorAll('#locks th, #jobs th')].filter(cell => {
+    const range = document.createRange();
+    range.selectNodeContents(cell.firstChild);
+    return range.getClientRects().length > 1;
+}).map(cell => cell.innerText)";
+
 #[test]
 fn command_never_deposes_a_later_leader() {
     // With a key, a follower forwards commands to the leader.
@@ -81,7 +88,7 @@ fn drain_says_what_it_stops_and_which_locks_remain() {
     browser.wait_text("locks", "myapp");
 
     request_command(&browser, "drain");
-    browser.wait_text("ask-text", "programs under locks stop");
+    browser.wait_text("ask-text", "only if another machine waits");
     confirm_command(&browser);
     browser.wait_text("said", "still holds myapp");
 
@@ -101,6 +108,20 @@ fn transfer_mentions_failback_only_if_it_is_on() {
         request_command(&browser, "transfer");
         assert_eq!(browser.text("ask-text").contains("Failback"), has_failback);
     }
+}
+
+#[test]
+fn failback_after_a_step_down_is_explained_by_the_cooldown() {
+    let cluster = on_loopback(3, Timing::LONG);
+    cluster.config.append("election.failback: true\n");
+    let (cluster, browser, _) = start_three(cluster, &[]);
+    cluster.transfer_to(0);
+    open(&cluster, &browser, 0);
+
+    run_command(&browser, "step_down");
+    browser.wait_text("lease-why", &format!("{} takes over", NAMES[0]));
+    browser.wait_text("lease-why", "after the cooldown");
+    browser.wait_text("this", "ranks lower for now");
 }
 
 #[test]
@@ -165,6 +186,19 @@ fn longest_names_fit_a_phone() {
     let browser = Browser::start(cluster.net(0), cluster.dir.path());
     open(&cluster, &browser, leader);
 
+    let start_client = |verb: &str, name: &str, log: &str| {
+        let mut command = program(cluster.net(0));
+        command.args([verb, name, "--url", &cluster.url(leader), "--", "sleep", "600"]);
+        Process::start(command, cluster.dir.path(), log)
+    };
+    let _holder = start_client("lock", "nightly-report", "holder");
+    let _waiter = start_client("lock", "nightly-report", "waiter");
+    let _job = start_client("once", "database-backup", "job");
+    browser.wait_text("jobs", "database-backup");
+    browser.wait_text("locks", "nightly-report");
+    browser.set_viewport(1280, "light");
+    assert_eq!(browser.evaluate(WRAPPED_NAMES), serde_json::json!([]));
+
     request_command(&browser, "transfer");
     assert_readable(&browser, "long-question");
     let dialog_fits = "(box => box.scrollWidth <= box.clientWidth)(document.getElementById('ask'))";
@@ -178,6 +212,10 @@ fn longest_names_fit_a_phone() {
     nodes[other].signal(Signal::TERM);
     browser.wait_text("problems", &names[other]);
     assert_readable(&browser, "long-problem");
+
+    nodes[leader].signal(Signal::TERM);
+    browser.wait_text("ask-others", "Try another node");
+    assert_readable(&browser, "long-lost");
 }
 
 #[test]

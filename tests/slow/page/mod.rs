@@ -5,6 +5,7 @@
 mod access;
 mod browser;
 mod commands;
+mod jobs;
 mod labels;
 mod large_cluster;
 mod leader_work;
@@ -140,8 +141,9 @@ fn assert_readable(browser: &Browser, scene: &str) {
     for (width, name) in [(1280, "wide"), (800, "middle"), (360, "narrow")] {
         for scheme in ["light", "dark"] {
             browser.set_viewport(width, scheme);
-            let overflow = "document.documentElement.scrollWidth - innerWidth";
-            assert_eq!(browser.evaluate(overflow), 0, "{scene} {name}: wider than the screen");
+            // On a phone, `innerWidth` grows with the content.
+            let page_width = browser.evaluate("document.documentElement.scrollWidth");
+            assert_eq!(page_width, width, "{scene} {name}: wider than the screen");
             assert_eq!(browser.evaluate(LAYOUT_FAULTS), serde_json::json!([]), "{scene} {name}");
             let low_contrast = browser.evaluate(LOW_CONTRAST);
             assert_eq!(

@@ -217,7 +217,7 @@
       markConnected();
       render();
       updateReply(begun);
-      fetchJobs(status);
+      fetchJobs();
       // A large cluster on a slow link is polled less often, but a live page must stay recent.
       pause = Math.max(POLL_INTERVAL, Math.min(10 * (performance.now() - begun), 15000));
     } catch (error) {
@@ -369,6 +369,11 @@
 
   setInterval(tick, 1000);
 
+  // The other polls can be too far apart to keep the jobs recent.
+  setInterval(() => {
+    if (data && !lost && !document.hidden) fetchJobs();
+  }, 1000);
+
   function render() {
     $("main").hidden = false;
     const { status, election } = data;
@@ -471,7 +476,7 @@
     const next = status.next_leader;
     if (next) {
       const when = next.in_seconds ? `in ${duration(Math.ceil(next.in_seconds))}` : "soon";
-      text = `${next.node_id} takes over ${when}, because it has a higher priority. `;
+      text = `${next.node_id} takes over ${when}, ${takeoverCause(next.node_id)}. `;
     }
 
     const obstacle = status.verdicts.no_failover;
@@ -484,6 +489,15 @@
     );
     if (reason) text += `, because of ${reason}`;
     return codeIn(`${text}.`);
+  }
+
+  // The list of voters has the current ranks, in which the next leader may still be behind.
+  function takeoverCause(id) {
+    const entryOf = id => data.election.priority.find(entry => entry.node_id === id);
+    const [next, leader] = [entryOf(id), entryOf(data.status.leader_id)];
+    if (next?.last) return "after the cooldown that ranks it last for now";
+    if (next?.rank > leader?.rank) return "once its recent start no longer lowers its rank";
+    return "because it has a higher priority";
   }
 
   function renderLease(status, lease) {
@@ -760,7 +774,7 @@
       $("services"),
       found.map(service => serviceRow(service, all))
     );
-    showRest($("more-services"), all ? all.count - found.length : 0);
+    showRest($("more-services"), all ? all.count - found.length : 0, "/locks");
 
     $("ttl-note").hidden = !all?.ttl_note;
     patch($("ttl-note"), codeIn(all?.ttl_note || ""));
@@ -819,9 +833,9 @@
     return lines.length ? lines : ["–"];
   }
 
-  function showRest(node, rest) {
+  function showRest(node, rest, route) {
     node.hidden = !rest;
-    patch(node, [textNode(`and ${rest} more: `), routeLink("/locks")]);
+    patch(node, [textNode(`and ${rest} more: `), routeLink(route)]);
   }
 
   function renderLocks(summary) {
@@ -833,7 +847,7 @@
       $("locks"),
       found.map(lock => lockRow(lock, age))
     );
-    showRest($("more-locks"), table ? table.lock_count - found.length : 0);
+    showRest($("more-locks"), table ? table.lock_count - found.length : 0, "/locks");
   }
 
   function lockRow(lock, age) {
@@ -857,14 +871,16 @@
   // The history can be large and comes from the leader, so it is polled less often than the rest.
   const MAX_JOB_ROWS = 50;
   const JOBS_INTERVAL = 3000;
+  // With the timer's second and `FETCH_TIMEOUT`, a result is replaced or hidden within 15 s.
+  const MAX_JOBS_INTERVAL = 8000;
   let jobsDueAt = 0;
   let isFetchingJobs = false;
 
   // The jobs that have run, or null if the last request for them has failed.
   let jobs = [];
 
-  async function fetchJobs(status) {
-    if (whyUnavailable(status) || isFetchingJobs || performance.now() < jobsDueAt) return;
+  async function fetchJobs() {
+    if (whyUnavailable(data.status) || isFetchingJobs || performance.now() < jobsDueAt) return;
 
     isFetchingJobs = true;
     const start = performance.now();
@@ -873,7 +889,8 @@
       () => null
     );
     isFetchingJobs = false;
-    jobsDueAt = performance.now() + Math.max(JOBS_INTERVAL, 20 * (performance.now() - start));
+    const took = performance.now() - start;
+    jobsDueAt = start + Math.max(JOBS_INTERVAL, Math.min(20 * took, MAX_JOBS_INTERVAL));
     renderLockTable(data.status);
   }
 
@@ -926,6 +943,7 @@
     const count = jobs.length > shown.length ? `: ${shown.length} of ${jobs.length}` : "";
     setText($("jobs-about"), `The latest run of each job, failures first${count}.`);
     patch($("jobs"), shown.map(jobRow));
+    showRest($("more-jobs"), jobs.length - shown.length, "/jobs");
     patch(
       $("runs"),
       earlier.map(([job, run]) => runRow(job, run))
@@ -1238,10 +1256,11 @@
       name: "Drain",
       ask: id => [
         `Drain ${id}?`,
-        "If it is the leader, it stops the leader's work and transfers leadership. Its services " +
-          "and other programs under locks stop too, and move to a machine that waits for their " +
-          "lock. A running job finishes. Until it is resumed, even after a restart, it does not " +
-          "lead, and comes last for locks and jobs."
+        "If it is the leader, it stops the leader's work and transfers leadership as soon as " +
+          "another voter is ready. A service or another program under a lock stops and moves " +
+          "only if another machine waits for that lock and can take it. Otherwise it keeps " +
+          "running. A running job finishes. Until it is resumed, even after a restart, this node " +
+          "is not elected, and comes last for locks and jobs."
       ],
       done: id => `${id} has been drained.${describeRemainingLocks(id)}`,
       leavesDrained: true
