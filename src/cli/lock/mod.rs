@@ -85,7 +85,7 @@ The shell runs the rest of the line on every machine, so `| gzip > FILE` after t
 pipes, redirections and && inside the job, with a script or with:
   ringrift-p2p once backup -- bash -o pipefail -c 'dump | gzip > FILE'
 
-One name stands for one command line. Give each command its own name, or put all of them in one script.
+Use each name for one command line. Give each command its own name, or put all of them in one script.
 
 A run is finished when the command exits on its own, with any status. A run that is interrupted (by a signal to `once` from outside the job, \
 or the loss of the lock), fails during a shutdown, or cannot start goes to another machine that is waiting. `ringrift-p2p jobs` shows the \
