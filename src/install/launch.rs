@@ -165,6 +165,24 @@ mod tests {
     }
 
     #[test]
+    fn advice_names_a_fixed_lease_that_the_grace_period_would_not_fit() {
+        let parse = |lease: &str, hooks: &str| {
+            let text = format!("voters: [a]\nelection: {{lease: {lease}}}\nhooks: {{{hooks}}}");
+            crate::config::parse(&text)
+        };
+        for (lease, fits) in [("20s", false), ("40s", false), ("60s", true)] {
+            let config = parse(lease, "").unwrap().config;
+            let command = ["docker", "run", "--stop-timeout", "30", "app"];
+            let warning = container_warnings(&command, &config).concat();
+
+            assert!(warning.contains("`hooks.grace` to 31s"), "{warning}");
+            assert_eq!(parse(lease, "grace: 31s").is_ok(), fits, "{lease}");
+            assert_eq!(warning.contains("`election.lease`"), !fits, "{warning}");
+            assert_eq!(warning.contains("failover"), !fits, "{warning}");
+        }
+    }
+
+    #[test]
     fn finds_the_program_as_the_service_would() {
         let directory = tempfile::tempdir().unwrap();
         symlink("/bin/sh", directory.path().join("my worker")).unwrap();

@@ -8,7 +8,7 @@ use tracing::warn;
 
 use super::WorkCommand;
 use super::deadlines::{MAX_PLANNED_RESERVE, planned_command_time};
-use crate::config::{Config, MAX_GRACE};
+use crate::config::{Config, Hooks, MAX_GRACE};
 use crate::process::container::command_line::AttachedRun;
 use crate::process::container::{Container, WORK_TIMEOUT};
 
@@ -40,9 +40,16 @@ pub(crate) fn stop_timeout_warning(run: AttachedRun, config: &Config) -> Option<
 
     run.stop_timeout_warning(planned_command_time(config), longest, |requested| {
         let grace = requested * shares + MAX_PLANNED_RESERVE;
+        let raised_hooks = Hooks { grace, ..config.hooks.clone() };
+        let consequence = if raised_hooks.grace_error(&config.election).is_some() {
+            ", and `election.lease` until `check` accepts the file. Each failover then takes longer"
+        } else if config.election.lease.is_fixed() {
+            ""
+        } else {
+            ". Each failover then takes about that much longer"
+        };
         format!(
-            "To allow that time, raise `hooks.grace` to {}s on every node. Each failover then takes \
-             about that much longer",
+            "To allow that time, raise `hooks.grace` to {}s on every node{consequence}",
             grace.as_secs()
         )
     })
