@@ -325,7 +325,7 @@ families! {
         "1 if the job has stopped running regularly, or has been running for unusually long.";
     GAUGE ringrift_p2p_job_last_success_timestamp_seconds{name, user} =
         |s| jobs::samples(s.view, |job| Some(job.last_success_ms.unwrap_or(0) as f64 / 1e3)),
-        "Time of the job's latest exit with status 0, in Unix seconds; 0 if there has been none.";
+        "Time of the job's latest successful run, in Unix seconds; 0 if there has been none.";
     GAUGE ringrift_p2p_job_last_exit_status{name, user} =
         |s| jobs::samples(s.view, |job| jobs::last_finished(job)?.exit_status.map(u64::from)),
         "Exit status of the job's latest finished run.";
