@@ -1,11 +1,12 @@
-//! Follows `docs/cloud.md`, `docs/membership.md` and `docs/hooks.md` verbatim, under systemd.
+//! Follows `docs/cloud.md`, `docs/membership.md`, `docs/hooks.md` and `docs/reference/setup.md` verbatim,
+//! under systemd.
 
 use std::fs;
 use tempfile::TempDir;
 
 use super::booted_keepalived::START_NGINX;
 use support::bridge::{Bridge, bridged_hosts};
-use support::documents::all_blocks;
+use support::documents::{Markdown, all_blocks};
 use support::harness::{needs, needs_root};
 use support::net::Net;
 use support::systemd::machine::Machine;
@@ -129,4 +130,20 @@ fn exec_drop_in_keeps_the_orchestrators_process_name() {
     a.run("pkill -f p2p_orchestrator");
     wait_for_output(a, "systemctl show -P NRestarts ringrift-p2p", "1");
     a.wait_until("pgrep -x myapp");
+}
+
+#[test(part = "recipes")]
+fn node_runs_from_a_moved_data_directory() {
+    let site = Site::boot();
+    for machine in &site.machines[1..] {
+        machine.run(&format!("/tmp/dist/ringrift-p2p setup --join {}", site.join_token));
+    }
+    let [a, b, _] = &site.machines;
+
+    let page = Markdown::read("docs/reference/setup.md");
+    b.run(&page.section("Move the data directory").block("sh"));
+
+    a.wait_until("ringrift-p2p transfer b");
+    b.run("ringrift-p2p lock -w 30s moved -- true; test -s /srv/ringrift/b/votes");
+    b.run("test -L /var/lib/ringrift-p2p/b");
 }
