@@ -395,7 +395,7 @@ impl<'a> Driver<'a> {
         // The watchdog has a session of its own, so its SIGTERM was sent to the whole unit, and not
         // only to a process group.
         let has_received_sigterm = core::mem::take(&mut inbox.has_received_sigterm);
-        if has_received_sigterm && !self.processes().into_iter().any(tree::has_left_unit) {
+        if has_received_sigterm && !tree::any(|| self.processes(), tree::has_left_unit) {
             self.handle(Event::UnitTerminated);
         }
         for RelayedSignal { number, is_broadcast, sender } in core::mem::take(&mut inbox.relayed) {
@@ -421,7 +421,7 @@ impl<'a> Driver<'a> {
         }
 
         if !inbox.is_open {
-            let has_protected = self.processes().into_iter().any(tree::is_protected);
+            let has_protected = tree::any(|| self.processes(), tree::is_protected);
             self.handle(Event::Orphaned { has_protected });
         }
         self.handle(Event::Tick);

@@ -10,6 +10,28 @@ use std::fs;
 
 use crate::process::descendants::read_status_field;
 
+/// How often [`any`] lists the processes at most. A command that keeps forking must not delay its own kill.
+const MAX_LISTINGS: usize = 8;
+
+/// Returns whether `predicate` holds for any of the processes that `list` finds.
+///
+/// `/proc` offers no snapshot, so a listing can miss a process whose parent or sibling exits meanwhile.
+/// That is common right after a signal. The processes are therefore listed until two listings agree.
+pub fn any(mut list: impl FnMut() -> Vec<Pid>, predicate: impl Fn(Pid) -> bool) -> bool {
+    let mut previous = Vec::new();
+    for _ in 0..MAX_LISTINGS {
+        let processes = list();
+        if processes.iter().any(|&pid| predicate(pid)) {
+            return true;
+        }
+        if processes == previous {
+            break;
+        }
+        previous = processes;
+    }
+    false
+}
+
 /// Sends a signal to each process that still exists and may be signalled.
 pub fn signal(processes: &[Pid], signal: Signal) {
     for &pid in processes {
@@ -116,6 +138,30 @@ fn stat(pid: i32) -> Option<Stat> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Looks for process 9 in successive listings. Also returns how many of them were read.
+    fn search(listings: &[&[i32]]) -> (bool, usize) {
+        let mut count = 0;
+        let list = || {
+            let listing = listings[count % listings.len()];
+            count += 1;
+            listing.iter().copied().filter_map(Pid::from_raw).collect()
+        };
+        let is_found = any(list, |pid| pid.as_raw_pid() == 9);
+        (is_found, count)
+    }
+
+    #[test]
+    fn process_that_one_listing_misses_is_found() {
+        assert_eq!(search(&[&[1, 2], &[1, 2, 9]]), (true, 2));
+        assert_eq!(search(&[&[1, 2], &[1], &[1, 9]]), (true, 3));
+    }
+
+    #[test]
+    fn search_ends_when_two_listings_agree_or_at_the_limit() {
+        assert_eq!(search(&[&[1, 2]]), (false, 2));
+        assert_eq!(search(&[&[1, 2], &[1, 3]]), (false, MAX_LISTINGS));
+    }
 
     #[test]
     fn user_is_read_despite_a_name_that_is_cut_inside_a_letter() {

@@ -35,6 +35,15 @@ saver &
 until wait; do :; done
 ";
 
+/// Starts a process outside the unit, behind a shell that dies of SIGTERM. The other processes keep the
+/// watchdog busy listing them meanwhile.
+const OUTSIDER_IN_A_CROWD: &str = r#"
+trap : TERM
+for _ in $(seq 40); do sleep 1000 & done
+sh -c "systemd-run --scope flock /run/$1 sleep 1000; echo exited" &
+until wait; do :; done
+"#;
+
 const REDIS: &str = r#"
 (until [ "$(seq 5 | sed 's/.*/set & &/' | redis-cli -s socket | uniq)" = OK ]; do sleep 0.2; done
  touch ready) 2>/dev/null &
@@ -284,6 +293,25 @@ fn process_outside_the_unit_does_not_outlive_the_lock() {
 
     machine.run("systemctl stop app");
     machine.run("flock -n /run/app true");
+}
+
+/// Whether the shell dies during a listing is a matter of chance, so several units are stopped.
+#[test(part = "systemd")]
+fn process_outside_the_unit_is_found_while_its_parent_dies() {
+    let pair = Pair::boot();
+    let machine = &pair.machines[0];
+    machine.install("app", OUTSIDER_IN_A_CROWD);
+    let names: Vec<String> = (0..12).map(|number| format!("app{number}")).collect();
+    for name in &names {
+        let command = format!("ringrift-p2p lock {name} -- app {name}");
+        machine.run(&format!("systemd-run --unit {name} -p TimeoutStopSec=10 {command}"));
+        machine.wait_until(&format!("! flock -n /run/{name} true"));
+    }
+
+    machine.run(&format!("systemctl stop {}", names.join(" ")));
+    for name in &names {
+        machine.run(&format!("flock -n /run/{name} true"));
+    }
 }
 
 #[test(part = "recipes")]
