@@ -138,10 +138,21 @@ fn node_runs_from_a_moved_data_directory() {
     for machine in &site.machines[1..] {
         machine.run(&format!("/tmp/dist/ringrift-p2p setup --join {}", site.join_token));
     }
-    let [a, b, _] = &site.machines;
-
+    let [a, b, c] = &site.machines;
     let page = Markdown::read("docs/reference/setup.md");
-    b.run(&page.section("Move the data directory").block("sh"));
+    let block = page.section("Move the data directory").block("sh");
+
+    c.assert_fails(&block, "No such file");
+    c.run("systemctl is-active ringrift-p2p");
+
+    b.run("mkdir /srv/ringrift; mount -t tmpfs -o nr_inodes=2 full /srv/ringrift");
+    b.assert_fails(&block, "No space left");
+    b.run("systemctl is-active ringrift-p2p; test -s /var/lib/ringrift-p2p/b/votes");
+    b.assert_fails(&block, "already exists");
+    b.run("umount /srv/ringrift; rmdir /srv/ringrift");
+
+    b.run(&format!("umask 077\n{block}"));
+    b.assert_fails(&block, "already been moved");
 
     a.wait_until("ringrift-p2p transfer b");
     b.run("ringrift-p2p lock -w 30s moved -- true; test -s /srv/ringrift/b/votes");
