@@ -19,7 +19,7 @@ use support::harness::needs;
 use support::network::Network;
 use support::process::Process;
 use support::watch::stale;
-use support::{NAMES, wait_for};
+use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
 const RECIPE: &str = include_str!("../../../examples/redis.yaml");
 
@@ -204,7 +204,7 @@ impl Deployment {
     /// leader.
     #[track_caller]
     pub(super) fn wait_replicated(&mut self) -> usize {
-        wait_for("a primary and two replicas", || {
+        let leader = poll_until(WAIT_TIMEOUT, || {
             self.restart_exited();
             let (leader, _) = self.cluster.agreed(&ALL)?;
             let has_expected_role = |&node: &usize| {
@@ -212,7 +212,13 @@ impl Deployment {
                 reply.contains(if node == leader { "role:master" } else { "master_link_status:up" })
             };
             ALL.iter().all(has_expected_role).then_some(leader)
-        })
+        });
+
+        let Some(leader) = leader else {
+            let roles = ALL.map(|node| self.redis_cli(node, &["role"]).replace('\n', " "));
+            panic!("timed out waiting for a primary and two replicas: {roles:?}");
+        };
+        leader
     }
 
     /// Waits until the cluster reports a voter as unhealthy, or as healthy.
@@ -266,11 +272,13 @@ impl Deployment {
             }
             Fault::Freeze => self.signal_all(leader, Signal::STOP),
             Fault::Partition => self.network.link(leader, "down"),
-            Fault::RedisRestart => {
-                self.servers[leader].kill();
-                self.servers[leader] = start_server(&self.cluster, leader, &[]);
-            }
+            Fault::RedisRestart => self.restart_server(leader),
         }
+    }
+
+    fn restart_server(&mut self, node: usize) {
+        self.servers[node].kill();
+        self.servers[node] = start_server(&self.cluster, node, &[]);
     }
 
     /// Undoes a fault on the former leader.
@@ -384,5 +392,19 @@ fn unsynced_replica_is_unhealthy() {
     deployment.wait_unhealthy(2, true);
     deployment.redis_cli(2, &["config", "set", "masterauth", ""]);
     deployment.wait_unhealthy(2, false);
+    deployment.wait_replicated();
+}
+
+/// A call to the leader's Redis takes three round trips, so two calls outlast a health check.
+#[test]
+fn distant_replica_reattaches_after_a_restart() {
+    needs(&["curl", "jq", "redis-server"]);
+    let mut deployment = Deployment::start(&[]);
+    let leader = deployment.wait_replicated();
+    let replica = (leader + 1) % ALL.len();
+
+    let one_way = Duration::from_millis(200);
+    deployment.network.set_delay(one_way..one_way);
+    deployment.restart_server(replica);
     deployment.wait_replicated();
 }

@@ -97,7 +97,8 @@ fn missing_channels_are_named() {
     machines.wait_read_only("&ringrift:*");
 }
 
-/// Runs an action of `redis.sh` with a `redis-cli` that is this shell script, and returns its errors.
+/// Runs an action of `redis.sh` with a `redis-cli` that is this shell script. Returns the action's
+/// errors, and whatever the mock writes to descriptor 3, which background jobs keep open too.
 fn run_with_mock(net: &Net, action: &str, redis_cli: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mock = dir.path().join("redis-cli");
@@ -105,10 +106,11 @@ fn run_with_mock(net: &Net, action: &str, redis_cli: &str) -> String {
     fs::set_permissions(&mock, fs::Permissions::from_mode(0o755)).unwrap();
     let path = format!("{}:{}", dir.path().display(), env::var("PATH").unwrap());
 
-    // The PID namespace ends the script's background jobs with it.
+    // The PID namespace ends any background job that outlasts the timeout.
+    let run_action = r#""$0" "$1" 2>&1 3>&1 >/dev/null | timeout 30 cat >&2"#;
     let mut command = net.command("unshare");
     command
-        .args(["--pid", "--fork", SCRIPT, action])
+        .args(["--pid", "--fork", "sh", "-c", run_action, SCRIPT, action])
         .env("PATH", path)
         .env("REDIS_RINGRIFT_TOKEN", "the-admin-token");
     command.env("RINGRIFT_NODE_ID", "a");
@@ -157,7 +159,7 @@ fn check_detached_replica(leader: &str) -> String {
         "case $* in
          -p*) {leader} ;;
          info*) echo role:slave master_port:0 ;;
-         *) echo $* >&2 ;;
+         *) echo $* >&3 ;;
          esac"
     );
     run_with_mock(&Net::new(&[]), "check", &mock)

@@ -149,8 +149,10 @@ fn former_voter_does_not_confirm_writes() {
     // A replaced machine may share its name with a current server.
     for name in [NAMES[3], NAMES[1], NAMES[2]] {
         wait_for("a health check that reaches the primary", || {
-            let mut check = machines.cluster.net(3).command(SCRIPT);
-            let output = check.arg("check").env("RINGRIFT_NODE_ID", name).output();
+            // Background jobs inherit descriptor 3, so the output ends only when they have finished.
+            let mut check = machines.cluster.net(3).command("sh");
+            check.args(["-c", r#""$0" check 3>&2"#, SCRIPT]);
+            let output = check.env("RINGRIFT_NODE_ID", name).output();
             String::from_utf8_lossy(&output.expect("failed to run command").stderr)
                 .contains("sync")
                 .then_some(())
